@@ -56,6 +56,10 @@ constants! {
     /// The same for a task's progress, checkpoint and crashes.
     RUN_RECORD_LASTS_MS: u64 = 30 * DAY_MS;
 
+    /// The scores of stored schedules that have no next occurrence, and of paused ones. Both are later than any time.
+    NEVER_DUE_SCORE: u64 = 900_000_000_000_000;
+    PAUSED_SCORE: u64 = NEVER_DUE_SCORE + 1;
+
     // The two rings of a queue's history.
     HOUR_STEP_SECONDS: u64 = 60;
     HOUR_STEPS: u64 = 60;

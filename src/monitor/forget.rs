@@ -14,7 +14,7 @@ impl Monitor {
     ///
     /// # Errors
     ///
-    /// The group has a live instance or another task, or Redis has failed. It is safe to repeat.
+    /// The group has a live instance, another task or a stored schedule, or Redis has failed. It is safe to repeat.
     // Public only because the tests of releases use it.
     #[doc(hidden)]
     pub fn forget(&self, name: &str) -> Result<Vec<String>, Error> {
@@ -69,21 +69,28 @@ fn is_live(group: &GroupSnapshot) -> bool {
         || group.queues.values().flatten().any(|queue| queue.stats.instances > 0)
 }
 
-/// Says how to delete the tasks of a group that has no instance.
+/// Says how to delete the tasks and stored schedules of a group that has no instance.
 fn purge_advice(group: &GroupSnapshot) -> String {
     if is_live(group) {
         return String::new();
     }
-    let mut commands = Vec::new();
+    let mut purges = Vec::new();
+    let mut removals = Vec::new();
     for queue in group.queues.values().flatten() {
-        let purge =
+        let command =
             |action: QueueAction<'_>| format!("`{}`", action.command(group.name(), &queue.stats.queue));
-        commands.extend((queue.unfinished() > 0).then(|| purge(QueueAction::PurgeQueued)));
-        commands.extend((queue.stats.dead_letters > 0).then(|| purge(QueueAction::PurgeDeadLetters)));
+        purges.extend((queue.unfinished() > 0).then(|| command(QueueAction::PurgeQueued)));
+        purges.extend((queue.stats.dead_letters > 0).then(|| command(QueueAction::PurgeDeadLetters)));
+        if queue.details.stored_schedules.total > 0 {
+            removals.push(command(QueueAction::RemoveStoredSchedules));
+        }
     }
-    if commands.is_empty() {
-        String::new()
-    } else {
-        format!("; to delete its tasks, run {}, and then forget it again", commands.join(" and "))
+
+    let mut advice = String::new();
+    for (what, commands) in [("stored schedules", removals), ("tasks", purges)] {
+        if !commands.is_empty() {
+            advice += &format!("; to delete its {what}, run {}", commands.join(" and "));
+        }
     }
+    if advice.is_empty() { advice } else { advice + ", and then forget it again" }
 }

@@ -17,6 +17,8 @@ mod payload;
 mod prepare;
 mod redis_queue;
 mod relay;
+#[cfg(feature = "cli")]
+mod schedule_edit;
 mod schedules;
 mod server_queues;
 mod test_context;

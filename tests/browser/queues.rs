@@ -2,7 +2,7 @@
 
 use harness::CAP;
 use serde_json::json;
-use taskrunner::runner::{Context, Task};
+use taskrunner::runner::{Context, Schedule, Task};
 
 use crate::browser::{Browser, ENTER, TAB};
 use crate::marked;
@@ -110,6 +110,26 @@ fn tasks_are_retried_and_cancelled_and_schedules_are_run_and_paused() {
         browser.click_in_row("yearly", label);
         assert_eq!(shop.runner.client().schedules().expect("schedules")[0].paused, is_paused);
     }
+}
+
+#[test]
+fn stored_schedules_are_paged_found_and_paused() {
+    let (shop, browser) = (Shop::start(), Browser::without_javascript());
+    let name = |number: u32| marked(&format!("customer-{number:02}"));
+    // A page has 25.
+    for number in 0..30 {
+        let schedule = Schedule::every(YEAR).name(name(number));
+        shop.runner
+            .client()
+            .set_schedule(marked("mail").as_str(), &"report", schedule)
+            .expect("it is stored");
+    }
+
+    browser.open(&shop.queue_url()).shows(&[&name(24), "Stored"]);
+    browser.click("Next page").shows(&[&name(25), &marked("yearly")]);
+    browser.click("First page").fill("from", &name(28)).click("Go to");
+    browser.click_in_row("customer-28", "Pause").shows(&["Paused the schedule.", &name(29)]);
+    assert!(shop.runner.client().schedule(&name(28)).expect("an answer").expect("a schedule").paused);
 }
 
 #[test]

@@ -7,7 +7,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use harness::{eventually, in_own_process};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use taskrunner::runner::{Cancellation, Client, Context, Error, ErrorKind, Retry, Task, TestClient};
+use taskrunner::runner::{
+    Cancellation, Client, Context, Error, ErrorKind, Retry, Schedule, Task, TestClient,
+};
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
@@ -165,6 +167,24 @@ fn a_failed_assertion_says_what_was_dispatched() {
     // It was dispatched at once, and the other one after a day.
     told(&|| client.assert_dispatched_after(mail(), &mail_to("grace"), HOUR));
     told(&|| client.assert_dispatched_after(mail(), &mail_to("grace, a day later"), HOUR));
+}
+
+#[test]
+fn stored_schedules_are_checked_and_recorded() {
+    let client = TestClient::new();
+    let report = Task::<u32>::new("report");
+    let set = |name, zone| client.set_schedule(&report, &7, Schedule::cron("0 8 * * *", zone).name(name));
+    for (name, zone) in [("ada", "UTC"), ("grace", "UTC"), ("grace", "Asia/Tokyo")] {
+        set(name, zone).expect("it is recorded");
+    }
+    set("grace", "Mars").expect_err("there is no such zone");
+
+    let found = client.schedule("grace").expect("an answer").expect("a schedule");
+    assert_eq!((&*found.timing, &*found.payload, found.stored), ("0 8 * * * Asia/Tokyo", "7", true));
+    assert_eq!(client.schedules_after("ada", 10).expect("a page").len(), 1);
+
+    assert!(client.remove_schedule("grace").expect("an answer"));
+    assert!(!client.remove_schedule("grace").expect("an answer"));
 }
 
 /// What a test would wrongly take for an answer of its server.

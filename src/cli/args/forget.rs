@@ -10,7 +10,11 @@ keeps the tasks that dead instances hold; this command then deletes them, and
 says how many. An instance can count as live for up to two ttls, or 15 s, after
 its end, and for two minutes after its leader work has failed.
 
+Stored schedules are never deleted. Remove them first, with
+`taskrunner queue schedules remove --all`.
+
 Exit status:
   0  the group was forgotten
-  1  it has a live instance, needs a purge, or does not exist; Redis error
+  1  it has a live instance or a stored schedule, needs a purge, or does not
+     exist; Redis error
   2  invalid option or URL";

@@ -7,7 +7,7 @@ pub(crate) use self::dead::{DeadChangeOptions, DeadCommand, DeadLetterOptions, D
 pub(crate) use self::dispatch::DispatchOptions;
 pub(crate) use self::inspect::{ShowOptions, StatsOptions, TaskListOptions};
 pub(crate) use self::migrate::MigrateOptions;
-pub(crate) use self::schedules::{ScheduleAction, ScheduleOptions};
+pub(crate) use self::schedules::{ScheduleAction, ScheduleDefinition, ScheduleOptions};
 use super::GroupOptions;
 use crate::cli::output::Format;
 
@@ -83,7 +83,7 @@ pub(crate) enum QueueCommand {
     #[command(after_long_help = control::CANCEL_NOTES)]
     Cancel(CancelOptions),
 
-    /// List the schedules of periodic tasks, or run, pause or resume one
+    /// List the schedules of periodic tasks, or run, pause, resume, set or remove one
     #[command(after_long_help = schedules::NOTES)]
     Schedules(ScheduleOptions),
 

@@ -57,14 +57,24 @@ pub(crate) struct ScheduleOptions {
     pub(crate) commands_differ: bool,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
-enum OnMissed {
+#[derive(Clone, Copy, PartialEq, ValueEnum)]
+pub(crate) enum OnMissed {
     /// Run once for all of them
     Once,
     /// Wait for the next due time
     Skip,
     /// Run each of them, oldest first
     All,
+}
+
+impl From<OnMissed> for Missed {
+    fn from(missed: OnMissed) -> Self {
+        match missed {
+            OnMissed::Once => Self::Once,
+            OnMissed::Skip => Self::Skip,
+            OnMissed::All => Self::All,
+        }
+    }
 }
 
 impl ScheduleOptions {
@@ -89,11 +99,7 @@ impl ScheduleOptions {
         if let Some(warning) = warning.or_else(|| zone_warning(&schedule, self.zone.trim())) {
             log::warn!(target: log_targets::ARGS_SCHEDULE, "{option}: {warning}");
         }
-        let missed = match self.missed {
-            OnMissed::Once => Missed::Once,
-            OnMissed::Skip => Missed::Skip,
-            OnMissed::All => Missed::All,
-        };
+        let missed = self.missed.into();
         let Self { max_late, retries, retry_delay, .. } = *self;
         Ok(Some(Timetable { schedule, missed, max_late, retries, retry_delay }))
     }

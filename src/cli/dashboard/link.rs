@@ -44,7 +44,7 @@ impl Link {
     }
 
     pub(crate) fn is_list(&self) -> bool {
-        matches!(&*self.page, "tasks" | "search")
+        matches!(&*self.page, "tasks" | "search" | "schedules")
     }
 
     /// The list that an action returns to.

@@ -6,6 +6,7 @@ pub(crate) mod dialogs;
 pub(crate) mod election;
 pub(crate) mod overview;
 pub(crate) mod queue;
+pub(crate) mod schedules;
 pub(crate) mod search;
 pub(crate) mod shards;
 pub(crate) mod task;

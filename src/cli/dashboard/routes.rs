@@ -216,6 +216,7 @@ fn show(source: &Source, searches: &Searches, frame: &Frame) -> PageResult {
         "election" => pages::election::show(source, frame),
         "shards" => pages::shards::show(source, frame),
         "queue" => pages::queue::show(source, frame),
+        "schedules" => pages::schedules::show(source, frame),
         "tasks" => pages::tasks::show(source, frame),
         "search" => pages::search::show(source, searches, frame),
         "task" => pages::task::show(source, frame),

@@ -108,8 +108,7 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
     let is_between_runs = status.kind == Some(GroupKind::Job)
         && status.next_due.is_none()
         && status.last_run.as_ref().is_none_or(|run| run.outcome != RunOutcome::Interrupted);
-    let is_idle =
-        |queue: &QueueSnapshot| queue.unfinished() == 0 && queue.details.schedules.iter().all(|it| it.paused);
+    let is_idle = |queue: &QueueSnapshot| queue.unfinished() == 0 && !queue.details.has_active_schedule();
     let is_scaled_to_zero = status.kind == Some(GroupKind::Queue)
         && group.queues.values().all(|queue| queue.as_ref().is_ok_and(is_idle));
     if status.lease.leader.is_some() || is_between_runs || is_scaled_to_zero {

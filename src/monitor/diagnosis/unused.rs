@@ -71,10 +71,12 @@ fn uses(group: &GroupSnapshot) -> Vec<String> {
     ];
     for (name, queue) in &group.queues {
         let found = match queue.as_ref().and_then(|queue| queue.error.as_ref().map_or(Ok(queue), Err)) {
-            Ok(queue) => {
-                [some(queue.unfinished(), "unfinished task"), some(queue.stats.dead_letters, "dead letter")]
-            }
-            Err(error) => [Some(format!("keys that cannot be read ({error})")), None],
+            Ok(queue) => [
+                some(queue.unfinished(), "unfinished task"),
+                some(queue.stats.dead_letters, "dead letter"),
+                some(queue.details.stored_schedules.total, "stored schedule"),
+            ],
+            Err(error) => [Some(format!("keys that cannot be read ({error})")), None, None],
         };
         uses.extend(found.map(|what| Some(format!("{} in queue {name:?}", what?))));
     }

@@ -7,7 +7,8 @@ use super::redis_queue::{AddedDrafts, DelayedDispatch, RedisQueue};
 use super::test_queue::TestQueue;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    AnyTask, BatchInfo, Cancellation, Completion, DelayedDraft, PreparedTask, UniqueLock,
+    AnyTask, BatchInfo, Cancellation, Completion, DeclaredSchedule, DelayedDraft, PreparedTask, ScheduleInfo,
+    UniqueLock,
 };
 use crate::runner::settings::Queue;
 use crate::runner::store::{BatchChange, QueueStore, RecordName, Session};
@@ -161,6 +162,45 @@ impl Backend {
             Storage::Redis(redis) => redis.release_locks(locks),
             // Abandoning the batch has already done that.
             Storage::Test { .. } => Ok(()),
+        }
+    }
+
+    pub(super) fn set_schedule(&self, schedule: &DeclaredSchedule) -> Result<(), Error> {
+        match &self.0 {
+            Storage::Redis(redis) => redis.with_session(|session| session.schedules().set_in_group(schedule)),
+            Storage::Test { queue, name } => {
+                queue.set_schedule(name, schedule.clone());
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) fn remove_schedule(&self, name: &str) -> Result<bool, Error> {
+        match &self.0 {
+            Storage::Redis(redis) => {
+                redis.with_session(|session| session.schedules().remove_from_group(name))
+            }
+            Storage::Test { queue, .. } => Ok(queue.remove_schedule(name)),
+        }
+    }
+
+    pub(super) fn schedule(&self, name: &str) -> Result<Option<ScheduleInfo>, Error> {
+        match &self.0 {
+            Storage::Redis(redis) => {
+                let found = redis.with_session(|session| session.schedules().find_in_group(name))?;
+                Ok(found.map(|(_queue, schedule)| schedule.into()))
+            }
+            Storage::Test { queue, .. } => Ok(queue.schedule(name)),
+        }
+    }
+
+    pub(super) fn schedules_after(&self, after: &str, limit: usize) -> Result<Vec<ScheduleInfo>, Error> {
+        match &self.0 {
+            Storage::Redis(redis) => {
+                let found = redis.with_session(|session| session.schedules().list(after, limit))?;
+                Ok(found.into_iter().map(ScheduleInfo::from).collect())
+            }
+            Storage::Test { queue, name } => Ok(queue.schedules_after(name, after, limit)),
         }
     }
 

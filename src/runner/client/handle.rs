@@ -304,6 +304,11 @@ impl Client {
         }
     }
 
+    /// The task that was declared with the name of this one, or else this one.
+    pub(super) fn declared_or(&self, task: AnyTask) -> AnyTask {
+        self.0.tasks.get(&**task.name()).cloned().unwrap_or(task)
+    }
+
     pub(super) fn backend(&self) -> &Backend {
         &self.1.backend
     }

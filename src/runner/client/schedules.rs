@@ -1,21 +1,93 @@
-//! Listing, running and pausing the schedules of periodic tasks.
+//! Setting, listing, running and pausing the schedules of periodic tasks.
 
 use std::iter;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
+
+use serde::Serialize;
 
 use super::handle::Client;
+use super::payload::to_json;
 use super::prepare::{MessageOptions, Preparer};
+use crate::base::log;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, ScheduleInfo, StoredSchedule, Task};
+use crate::runner::model::{AnyTask, DeclaredSchedule, ScheduleInfo, ScheduleRecord, Task};
+use crate::runner::store::{SchedulePresence, is_denied};
+use crate::schedule::Schedule;
 
 impl Client {
-    /// Lists the schedules of this queue's [periodic tasks](crate::runner::Builder::periodic), by name.
+    /// Stores a schedule under its [name](Schedule::name), until [`remove_schedule`](Self::remove_schedule). It runs like one
+    /// from [`Builder::periodic`](crate::runner::Builder::periodic), but no instance has to declare it. The
+    /// [guide](crate::guide::periodic#stored-schedules) has an example.
+    ///
+    /// It replaces the group's stored schedule of that name. Setting the same one again changes nothing, so repeat the call
+    /// after an error.
+    ///
+    /// If this client has declared a task of the same name, that task's options apply. The task's queue and uniqueness are
+    /// stored with the schedule, so set it again after you change them. In another queue, it starts as a new schedule.
+    ///
+    /// # Errors
+    ///
+    /// [`Permanent`](ErrorKind::Permanent) if the schedule is invalid, its name has more than 512 bytes, its message has more than
+    /// 64 KiB, or a runner declares its name. Otherwise those of [`dispatch`](Self::dispatch).
+    pub fn set_schedule(
+        &self,
+        task: impl Into<AnyTask>,
+        payload: &(impl Serialize + ?Sized),
+        schedule: Schedule,
+    ) -> Result<(), Error> {
+        let task = self.declared_or(task.into());
+        task.check()?;
+        let payload = to_json(task.name(), payload)?;
+        // Without a usable key, every run would fail.
+        task.limits().lanes(task.name(), &payload)?;
+
+        let schedule = DeclaredSchedule::new(&schedule, &task, &payload, SystemTime::now())?;
+        match task.queue() {
+            Some(queue) => self.for_queue(queue)?.store_schedule(&schedule),
+            None => self.store_schedule(&schedule),
+        }
+    }
+
+    /// Removes a [stored schedule](Self::set_schedule), in whichever queue it is. Returns whether there was one.
+    ///
+    /// Once this has returned, no further occurrence is dispatched. Tasks that are in the queue already still run.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`cancel_delayed`](Self::cancel_delayed); [`Permanent`](ErrorKind::Permanent) if the schedule is not stored,
+    /// but declared by a runner.
+    pub fn remove_schedule(&self, name: &str) -> Result<bool, Error> {
+        self.backend().remove_schedule(name)
+    }
+
+    /// Looks up a declared or stored schedule, in whichever queue it is.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats).
+    pub fn schedule(&self, name: &str) -> Result<Option<ScheduleInfo>, Error> {
+        self.backend().schedule(name)
+    }
+
+    /// Lists the schedules of this queue's [periodic tasks](crate::runner::Builder::periodic), by name. That includes all
+    /// [stored](Self::set_schedule) ones.
     ///
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats).
     pub fn schedules(&self) -> Result<Vec<ScheduleInfo>, Error> {
-        Ok(self.read_schedules()?.into_iter().map(ScheduleInfo::from).collect())
+        let all = self.with_session(|session| session.schedules().list("", usize::MAX))?;
+        Ok(all.into_iter().map(ScheduleInfo::from).collect())
+    }
+
+    /// Lists one page of [`schedules`](Self::schedules). `after` is the last name of the previous page, or `""` for the first.
+    /// Only the last page has fewer than `limit`.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats).
+    pub fn schedules_after(&self, after: &str, limit: usize) -> Result<Vec<ScheduleInfo>, Error> {
+        self.backend().schedules_after(after, limit)
     }
 
     /// Adds the task of a schedule to the queue now, also if the schedule is paused. Its next time stays the same. Returns the
@@ -26,23 +98,14 @@ impl Client {
     /// Those of [`dispatch`](Self::dispatch); [`UnknownTask`](ErrorKind::UnknownTask) if there is no schedule with this name.
     /// A new one is there a moment after its instance was started.
     pub fn run_schedule(&self, name: &str) -> Result<String, Error> {
-        let schedules = self.read_schedules()?;
-        let schedule = schedules.iter().find(|schedule| schedule.name == name);
-        let schedule = schedule.ok_or_else(|| self.no_schedule(name))?;
-        let message = schedule.task()?;
-        let lasts = Duration::from_secs(message.unique_for.try_into().unwrap_or(0));
-        let heartbeats = Duration::from_nanos(message.reservation_timeout.try_into().unwrap_or(0));
-        let task = Task::<()>::new(message.task_name).reservation_timeout(heartbeats);
-        let task = AnyTask::from(if message.unique { task.unique(lasts) } else { task });
-        let preparer = Preparer::new(self, &task, None, MessageOptions::default());
-        let prepared = match message.unique {
-            true => preparer.with_lock(message.unique_key.into_owned(), lasts, message.payload),
-            false => Ok(preparer.with_message(schedule.message.clone())),
-        };
-        let id = self.add_prepared(&task, iter::once(prepared)).swap_remove(0)?;
-        // The task is in the queue even if this fails.
-        self.with_session(|session| session.schedules().set_last_run(name, &id)).ok();
-        Ok(id)
+        let schedules = self.with_session(|session| session.schedules().scan())?;
+        let declared = schedules.iter().find(|schedule| schedule.name == name);
+        if declared.is_none_or(|schedule| schedule.is_retired)
+            && let Some((client, stored)) = self.find_stored(name)?
+        {
+            return client.add_task_of(&stored);
+        }
+        self.add_task_of(declared.ok_or_else(|| self.no_schedule(name))?)
     }
 
     /// Pauses a schedule, until [`resume_schedule`](Self::resume_schedule).
@@ -64,9 +127,58 @@ impl Client {
         self.set_paused(name, false)
     }
 
+    /// Stores a schedule in this client's queue.
+    pub(super) fn store_schedule(&self, schedule: &DeclaredSchedule) -> Result<(), Error> {
+        schedule.check_stored()?;
+        self.backend().set_schedule(schedule)?;
+        if let Some(warning) = &schedule.warning {
+            log::warn!("schedule {:?}: {warning}", schedule.name);
+        }
+        Ok(())
+    }
+
+    /// The group's schedule with this name, and the client of its queue.
+    pub(super) fn find_schedule(&self, name: &str) -> Result<Option<(Self, ScheduleRecord)>, Error> {
+        match self.with_session(|session| session.schedules().find_in_group(name))? {
+            Some((queue, schedule)) => Ok(Some((self.for_queue(&queue)?, schedule))),
+            None => Ok(None),
+        }
+    }
+
+    /// The same if it is stored. A user of declared schedules needs no permission for that, and then finds none.
+    fn find_stored(&self, name: &str) -> Result<Option<(Self, ScheduleRecord)>, Error> {
+        match self.find_schedule(name) {
+            Err(error) if is_denied(&error) => Ok(None),
+            found => Ok(found?.filter(|(_, schedule)| schedule.is_stored)),
+        }
+    }
+
+    fn add_task_of(&self, schedule: &ScheduleRecord) -> Result<String, Error> {
+        let message = schedule.task()?;
+        let lasts = Duration::from_secs(message.unique_for.try_into().unwrap_or(0));
+        let heartbeats = Duration::from_nanos(message.reservation_timeout.try_into().unwrap_or(0));
+        let task = Task::<()>::new(message.task_name).reservation_timeout(heartbeats);
+        let task = AnyTask::from(if message.unique { task.unique(lasts) } else { task });
+        let preparer = Preparer::new(self, &task, None, MessageOptions::default());
+        let prepared = match message.unique {
+            true => preparer.with_lock(message.unique_key.into_owned(), lasts, message.payload),
+            false => Ok(preparer.with_message(schedule.message.clone())),
+        };
+        let id = self.add_prepared(&task, iter::once(prepared)).swap_remove(0)?;
+        // The task is in the queue even if this fails.
+        self.with_session(|session| session.schedules().set_last_run(schedule, &id)).ok();
+        Ok(id)
+    }
+
     fn set_paused(&self, name: &str, is_paused: bool) -> Result<(), Error> {
-        let exists = self.with_session(|session| session.schedules().set_paused(name, is_paused))?;
-        if exists { Ok(()) } else { Err(self.no_schedule(name)) }
+        let mut presence = self.with_session(|session| session.schedules().set_paused(name, is_paused))?;
+        if presence != SchedulePresence::Live
+            && let Some((client, _)) = self.find_stored(name)?
+        {
+            presence =
+                client.with_session(|session| session.schedules().set_stored_paused(name, is_paused))?;
+        }
+        if presence == SchedulePresence::Missing { Err(self.no_schedule(name)) } else { Ok(()) }
     }
 
     fn no_schedule(&self, name: &str) -> Error {
@@ -75,9 +187,5 @@ impl Client {
             "there is no schedule {name:?} in group {group:?}, queue {queue:?}; `taskrunner queue schedules` lists them"
         );
         Error::new(ErrorKind::UnknownTask, what)
-    }
-
-    fn read_schedules(&self) -> Result<Vec<StoredSchedule>, Error> {
-        self.with_session(|session| session.schedules().scan())
     }
 }

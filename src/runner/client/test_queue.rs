@@ -1,5 +1,6 @@
 //! The tasks of a [`TestClient`](super::TestClient), in memory. They are locked and cancelled as on a server.
 
+mod schedules;
 mod workflow;
 
 use std::collections::{BTreeMap, HashSet};
@@ -9,13 +10,14 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
+use self::schedules::TestSchedule;
 use self::workflow::TestBatch;
 pub(super) use self::workflow::TestRun;
 use crate::base::{Instant, from_unix_ms, locked};
 use crate::runner::error::Error;
 use crate::runner::model::{
-    AnyTask, Cancellation, Completion, DelayedDraft, DelayedMessage, Fingerprint, PreparedTask, Tag,
-    TaskMessage,
+    AnyTask, Cancellation, Completion, DeclaredSchedule, DelayedDraft, DelayedMessage, Fingerprint,
+    PreparedTask, ScheduleInfo, Tag, TaskMessage,
 };
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{DueTime, duplicate};
@@ -26,6 +28,8 @@ pub(super) struct TestQueue {
     tasks: Mutex<Vec<DispatchedTask>>,
     /// Lock these first.
     batches: Mutex<Vec<TestBatch>>,
+    /// By name, which is unique in the group.
+    schedules: Mutex<BTreeMap<String, TestSchedule>>,
 }
 
 #[derive(Clone, Debug)]
@@ -167,6 +171,26 @@ impl TestQueue {
             Ok((id, draft))
         });
         added.collect()
+    }
+
+    pub(super) fn set_schedule(&self, queue: &str, definition: DeclaredSchedule) {
+        let name = definition.name.clone();
+        locked(&self.schedules).insert(name, TestSchedule { queue: queue.to_owned(), definition });
+    }
+
+    /// Returns whether it existed.
+    pub(super) fn remove_schedule(&self, name: &str) -> bool {
+        locked(&self.schedules).remove(name).is_some()
+    }
+
+    pub(super) fn schedule(&self, name: &str) -> Option<ScheduleInfo> {
+        locked(&self.schedules).get(name).map(TestSchedule::info)
+    }
+
+    pub(super) fn schedules_after(&self, queue: &str, after: &str, limit: usize) -> Vec<ScheduleInfo> {
+        let schedules = locked(&self.schedules);
+        let later = schedules.values().filter(|it| it.queue == queue && it.definition.name.as_str() > after);
+        later.take(limit).map(TestSchedule::info).collect()
     }
 
     /// Adds a task, and returns its id.

@@ -30,7 +30,9 @@ use crate::runner::settings::Queue;
 /// says so, delayed tasks included.
 ///
 /// Give it to your code in place of a client. It dispatches and cancels tasks, and runs
-/// [workflows](crate::guide::workflows#testing). Its other calls fail, since they are about a server.
+/// [workflows](crate::guide::workflows#testing). It records [stored schedules](Client::set_schedule) without running them,
+/// and shows them in [`schedule`](Client::schedule) and [`schedules_after`](Client::schedules_after).
+/// Its other calls fail, since they are about a server.
 ///
 /// Unique locks, timeouts and cancellation work as on a server, in real time. A delayed task takes its lock when
 /// [`run`](Self::run) reaches it. A task that is dispatched by its name needs no declaration, and has the default options.

@@ -69,6 +69,8 @@ pub(crate) enum QueueAction<'a> {
     PurgeQueued,
     /// The user has asked to forget the group.
     PurgeDeadLetters,
+    /// The user has asked to forget the group. It refuses until the user adds `--yes`.
+    RemoveStoredSchedules,
 }
 
 impl GroupAction {
@@ -105,6 +107,7 @@ impl QueueAction<'_> {
             Self::PurgeUnhandled => QueueCommand::new("purge --state unhandled"),
             Self::PurgeQueued => QueueCommand::new("purge"),
             Self::PurgeDeadLetters => QueueCommand::new("purge --state dead"),
+            Self::RemoveStoredSchedules => QueueCommand::new("schedules remove --all"),
         };
         line.for_queue(group, queue)
     }

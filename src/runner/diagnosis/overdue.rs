@@ -32,7 +32,13 @@ pub(super) fn problems(queue: &QueueView<'_>) -> Vec<Problem> {
         retries.map(|due| overdue(queue, "retries", due)),
         outbox.map(|since| refused(queue, since)),
     ];
-    let others = [unseen_limit(queue), late_schedule(queue), paused_schedule(queue), stuck_batch(queue)];
+    let others = [
+        unseen_limit(queue),
+        late_schedule(queue),
+        late_stored_schedules(queue),
+        paused_schedule(queue),
+        stuck_batch(queue),
+    ];
     [stranded].into_iter().chain(late).chain(others).flatten().collect()
 }
 
@@ -133,6 +139,10 @@ fn late_schedule(queue: &QueueView<'_>) -> Option<Problem> {
         .iter()
         .filter_map(|it| Some((queue.too_late(it.next)?, it)))
         .min_by_key(|it| it.0)?;
+    Some(overdue_schedule(queue, schedule, due))
+}
+
+fn overdue_schedule(queue: &QueueView<'_>, schedule: &ScheduleInfo, due: SystemTime) -> Problem {
     let mut problem = overdue(queue, "periodic tasks", due);
     problem.cause = format!("Schedule {} is late. {}", excerpt(&schedule.name, 200), problem.cause);
     if problem.command.is_some() && schedule.missed == Missed::All {
@@ -145,13 +155,34 @@ fn late_schedule(queue: &QueueView<'_>) -> Option<Problem> {
             ))
             .advice("If it stays behind, check whether its last task has ended, and read the leader's log.");
     }
+    problem
+}
+
+fn late_stored_schedules(queue: &QueueView<'_>) -> Option<Problem> {
+    queue.leader?;
+    let stored = &queue.details.stored_schedules;
+    let late = Vec::from_iter(stored.sample.iter().filter_map(|it| Some((queue.too_late(it.next)?, it))));
+    // One that may be catching up must not hide the others.
+    let (due, example) = late.iter().min_by_key(|(due, schedule)| (schedule.missed == Missed::All, *due))?;
+
+    // Those that the leader has put off are only in the sample.
+    let count = counted(number(stored.due.max(late.len() as u64)), "due stored schedule");
+    let mut problem = overdue_schedule(queue, example, *due);
+    problem.summary = format!("{} is behind with {count}", queue.subject);
+    if !queue.is_server_full && !queue.is_led_by_go() {
+        problem.cause += " A leader of 0.1.5 or earlier cannot see stored schedules.";
+    }
     Some(problem)
 }
 
 fn paused_schedule(queue: &QueueView<'_>) -> Option<Problem> {
-    let paused: Vec<&ScheduleInfo> = queue.details.schedules.iter().filter(|it| it.paused).collect();
-    let first = paused.first().filter(|_| queue.leader.is_some())?;
-    let summary = format!("{} has {}", queue.subject, counted(number(paused.len()), "paused schedule"));
+    queue.leader?;
+    let declared = &queue.details.schedules;
+    let stored = &queue.details.stored_schedules;
+    let first = declared.iter().chain(&stored.sample).find(|it| it.paused)?;
+    let count = declared.iter().filter(|it| it.paused).count() as u64 + stored.paused;
+
+    let summary = format!("{} has {}", queue.subject, counted(number(count), "paused schedule"));
     let problem = Problem::warning(ProblemKind::PausedSchedule, summary)
         .cause(format!("Schedule {} adds no tasks until it is resumed.", excerpt(&first.name, 200)))
         .advice("Resume it:");

@@ -121,7 +121,7 @@ impl<'a> QueueChores<'a> {
     /// Reports the dead letters that an unfinished pruning has deleted, and the last skipped occurrences.
     pub(super) fn report_remaining(&mut self) {
         self.pruner.report(&self.term);
-        self.periodic.skipped.log(self.term.store());
+        self.periodic.planner.skipped.log(self.term.store());
     }
 
     fn move_own_delayed(&mut self) -> Result<Instant, ChoreError> {

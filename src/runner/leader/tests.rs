@@ -5,6 +5,7 @@ mod decisions;
 mod delayed;
 mod fencing;
 mod schedules;
+mod stored;
 mod timings;
 mod upcoming;
 

@@ -12,9 +12,12 @@ use crate::schedule::{Missed, Schedule, ScheduleTiming};
 
 /// The longest message of a periodic task. The leader reads all of them each time when one is due.
 const MAX_MESSAGE_BYTES: usize = 64 << 10;
+/// The longest name and timing of a stored schedule. A script handles hundreds of them.
+const MAX_NAME_BYTES: usize = 512;
+const MAX_TIMING_BYTES: usize = 2048;
 
-/// A schedule as instances write it into Redis.
-#[derive(Debug)]
+/// A schedule as instances and clients write it into Redis.
+#[derive(Clone, Debug)]
 pub(crate) struct DeclaredSchedule {
     pub(crate) name: String,
     /// See [`ScheduleTiming::parse`].
@@ -55,11 +58,26 @@ impl DeclaredSchedule {
         let warning = key_error.map(|error| format!("its runs will fail: {error}")).or(warning);
         Ok(Self { timing, missed: schedule.missed.as_str(), message, name, warning })
     }
+
+    /// Checks the limits that only a stored schedule has.
+    pub(crate) fn check_stored(&self) -> Result<(), Error> {
+        for (what, text, limit) in
+            [("name", &self.name, MAX_NAME_BYTES), ("expression", &self.timing, MAX_TIMING_BYTES)]
+        {
+            if text.len() > limit {
+                return Err(Error::options(format!(
+                    "a schedule's {what} has {} bytes, and must not have more than {limit}",
+                    text.len()
+                )));
+            }
+        }
+        Ok(())
+    }
 }
 
 /// A schedule as it is in Redis.
 #[derive(Debug)]
-pub(crate) struct StoredSchedule {
+pub(crate) struct ScheduleRecord {
     pub(crate) name: String,
     pub(crate) timing: String,
     pub(crate) missed: Missed,
@@ -67,7 +85,7 @@ pub(crate) struct StoredSchedule {
     pub(crate) message: String,
     /// All times up to this one are done, in Unix ms.
     pub(crate) done_until: u64,
-    /// When an instance has declared it last, in Unix ms.
+    /// When an instance has declared it last, in Unix ms. For a stored schedule, it grows with each new definition.
     pub(crate) declared_at: u64,
     /// No live instance declares it, so it does not run.
     pub(crate) is_retired: bool,
@@ -76,9 +94,16 @@ pub(crate) struct StoredSchedule {
     /// The id of the task that it has added last.
     pub(crate) last_id: Option<String>,
     pub(crate) is_paused: bool,
+    /// A client has set it.
+    pub(crate) is_stored: bool,
 }
 
-impl StoredSchedule {
+impl ScheduleRecord {
+    /// Whether a live instance declares it.
+    pub(crate) fn is_declared(&self) -> bool {
+        !self.is_stored && !self.is_retired
+    }
+
     pub(crate) fn timing(&self) -> Result<ScheduleTiming, Error> {
         ScheduleTiming::parse(&self.timing).map_err(|why| self.unreadable(&why))
     }
@@ -111,28 +136,31 @@ pub struct ScheduleInfo {
     pub paused: bool,
     /// When it has added its task to the queue last, by the server's clock.
     pub last: Option<SystemTime>,
-    /// When it is due next. `None` if it is paused, no running instance declares it, or it will never be due.
+    /// When it is due next. `None` if it is paused, is no longer declared, or will never be due.
     /// If that time has passed, the group has no leader.
     pub next: Option<SystemTime>,
+    /// Whether it comes from [`Client::set_schedule`](crate::runner::Client::set_schedule), and so needs no declaration.
+    pub stored: bool,
 }
 
-impl From<StoredSchedule> for ScheduleInfo {
-    fn from(stored: StoredSchedule) -> Self {
-        let next = stored.timing().ok().and_then(|timing| timing.next_after(stored.done_until));
-        let (task, payload) = stored.task().map_or_else(
+impl From<ScheduleRecord> for ScheduleInfo {
+    fn from(record: ScheduleRecord) -> Self {
+        let next = record.timing().ok().and_then(|timing| timing.next_after(record.done_until));
+        let (task, payload) = record.task().map_or_else(
             |_| Default::default(),
             |message| (message.task_name.to_string(), message.payload.get().to_owned()),
         );
-        let last = stored.last_id.as_deref().and_then(|id| id.split('-').next()?.parse().ok());
+        let last = record.last_id.as_deref().and_then(|id| id.split('-').next()?.parse().ok());
         Self {
             task,
             payload,
-            missed: stored.missed,
-            paused: stored.is_paused,
+            missed: record.missed,
+            stored: record.is_stored,
+            paused: record.is_paused,
             last: last.and_then(from_unix_ms),
-            next: next.filter(|_| !stored.is_paused && !stored.is_retired).and_then(from_unix_ms),
-            name: stored.name,
-            timing: stored.timing,
+            next: next.filter(|_| !record.is_paused && !record.is_retired).and_then(from_unix_ms),
+            name: record.name,
+            timing: record.timing,
         }
     }
 }

@@ -62,7 +62,9 @@ pub(crate) struct QueueDetails {
     /// The oldest first.
     pub(crate) runs: Vec<LongRun>,
     pub(crate) lines: Vec<Line>,
+    /// A sample of the declared ones.
     pub(crate) schedules: Vec<ScheduleInfo>,
+    pub(crate) stored_schedules: StoredSchedules,
     /// The one that has been idle for longest comes first.
     pub(crate) batches: Vec<IdleBatch>,
     /// Whether no queue of the group has a task that has yet to end. Known only if there are `batches`.
@@ -75,6 +77,19 @@ pub(crate) struct QueueDetails {
     pub(crate) culprit: Option<usize>,
     /// One for each task name, the latest first.
     pub(crate) dead_letters: Vec<NewDeadLetters>,
+}
+
+/// The counts of a queue's stored schedules, with a few examples.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StoredSchedules {
+    pub(crate) total: u64,
+    /// Those that are not paused, and will be due again.
+    pub(crate) active: u64,
+    /// Those that wait for the leader now.
+    pub(crate) due: u64,
+    pub(crate) paused: u64,
+    /// The active ones that the leader will look at first, and some paused ones.
+    pub(crate) sample: Vec<ScheduleInfo>,
 }
 
 /// A task that an instance has fetched, and that waits again.
@@ -160,6 +175,11 @@ pub(crate) struct IdleBatch {
 }
 
 impl QueueDetails {
+    /// Whether a schedule needs a leader.
+    pub(crate) fn has_active_schedule(&self) -> bool {
+        self.stored_schedules.active > 0 || self.schedules.iter().any(|schedule| !schedule.paused)
+    }
+
     /// Keeps it, unless an older task of its name waits for the same reason.
     pub(crate) fn add_wait(&mut self, wait: Wait) {
         match self.waits.iter_mut().find(|known| known.task == wait.task && known.reason == wait.reason) {

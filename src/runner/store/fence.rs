@@ -79,16 +79,21 @@ impl<'a> ChoreFence<'a> {
     }
 
     /// Reads when the group has had a working leader, up to this term. See [`LedPeriod::up_to`].
+    /// An earlier term is left out unless `counts` accepts its token.
     pub(crate) fn led_periods(
         &self,
         session: &mut Session<'_>,
         standby_since: u64,
+        counts: impl Fn(&str) -> bool,
     ) -> Result<Vec<LedPeriod>, Error> {
         let key = self.group.term();
         let values: Vec<Value> = session
             .query(key, redis::cmd("HMGET").arg(key).arg(LedPeriod::fields()))
             .map_err(|error| Error::call(format!("read the earlier terms in {key:?}"), error))?;
-        Ok(LedPeriod::up_to(self.leadership.token(), standby_since, values.iter().filter_map(text)))
+        let terms = values.iter().filter_map(text).filter(|term| {
+            term.split_once(' ').is_some_and(|(token, _)| token == self.token || counts(token))
+        });
+        Ok(LedPeriod::up_to(self.leadership.token(), standby_since, terms))
     }
 
     /// The time limit for a call that has no fence, and therefore has to end within the term.

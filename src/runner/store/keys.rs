@@ -206,6 +206,21 @@ impl QueueKeys {
         self.beside_stream("schedules")
     }
 
+    /// The hash of the schedules that clients have set. It is in the stream's slot, as are its two indexes.
+    pub(crate) fn stored_schedules(&self) -> String {
+        self.beside_stream("stored-schedules")
+    }
+
+    /// The sorted set of their names, by when the leader looks at them next.
+    pub(crate) fn stored_due(&self) -> String {
+        self.beside_stream("stored-due")
+    }
+
+    /// The sorted set of their names, all with score 0.
+    pub(crate) fn stored_names(&self) -> String {
+        self.beside_stream("stored-names")
+    }
+
     /// The hash that records which instance declares which schedules. It is in the stream's slot.
     pub(crate) fn declarations(&self) -> String {
         self.beside_stream("declarations")

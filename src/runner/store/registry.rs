@@ -22,6 +22,9 @@ const REGISTER: Script = script!("registry/register");
 const READ_REGISTRY: Script = script!("registry/read_registry");
 const FORGET_QUEUE: Script = script!("registry/forget_queue");
 
+/// Much less than the day after which the leader forgets an unused queue.
+const RENEW_AFTER: Duration = Duration::from_secs(60 * 60);
+
 /// The registry of the group's queues.
 pub(crate) struct RegistryStore<'a> {
     pub(super) session: Session<'a>,
@@ -61,6 +64,18 @@ impl RegistryStore<'_> {
             // A client registers before it dispatches. So no task was sent, whatever became of this call.
             reply => self.parse(reply.map_err(|error| error.with_outcome(Outcome::NotSent)), "register"),
         }
+    }
+
+    /// Reads the registry, and registers this queue unless the leader is far from forgetting it. Unlike
+    /// [`register`](Self::register), it returns every failure.
+    pub(super) fn ensure_registered(&mut self) -> Result<Registry, Error> {
+        let store = self.session.store;
+        let registry = self.read()?;
+        if registry.unused_for(&store.name).is_some_and(|unused_for| unused_for < RENEW_AFTER) {
+            return Ok(registry);
+        }
+        let reply = self.send_registration(self.session.call_limit(), &client_registration(&store.name));
+        self.parse(reply, "register")
     }
 
     /// Writes a runner's [`registration`](queues::registration) in a call of its own.

@@ -14,6 +14,7 @@ mod queues;
 mod restarts;
 mod services;
 mod size;
+mod stored_schedules;
 
 use std::convert::Infallible;
 use std::process::Command;

@@ -1,6 +1,7 @@
 //! Periodic tasks: each time runs once in the group, whoever leads, and people can look and step in.
 
 mod deploys;
+mod stored;
 
 use std::io;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

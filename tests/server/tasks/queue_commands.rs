@@ -4,6 +4,7 @@ mod control;
 mod dispatch;
 mod inspect;
 mod other_languages;
+mod schedules;
 mod workflows;
 
 use std::io::Write;

@@ -18,8 +18,8 @@ Exit status:
 pub(super) const PURGE_NOTES: &str = "\
 Shows what would be deleted, then asks you to type the queue's name. Running
 tasks are never deleted, even if their instance has died; see forget --help.
-Dead letters are deleted only with --state dead. If this command is
-interrupted, run it again to finish.
+Dead letters are deleted only with --state dead. Schedules stay. If this command
+is interrupted, run it again to finish.
 
 Exit status:
   0  success, even if there was nothing to delete

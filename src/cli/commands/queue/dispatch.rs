@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal};
 use std::time::SystemTime;
 
 use super::console::Console;
-use super::json_lines::{JsonLines, parse};
+use super::json_lines::{JsonLines, parse_argument};
 use super::target::{Target, builder, write_error};
 use crate::base::text::counted;
 use crate::base::unix_us;
@@ -21,9 +21,7 @@ pub(super) fn run(options: &DispatchOptions, console: &Console) -> Result<(), Cl
         warn_if_unserved(&target, console);
         return from_stdin(&dispatch, format, console);
     }
-    let payload = parse(options.payload.as_bytes()).map_err(|error| {
-        usage(format!(r#"the payload is {error}; quote it for the shell, as in '"text"' or '{{"id": 1}}'"#))
-    })?;
+    let payload = parse_argument(&options.payload)?;
     warn_if_unserved(&target, console);
     let task = dispatch.send(&payload).map_err(write_error)?;
     console.print([receipt(&task, None, format)])

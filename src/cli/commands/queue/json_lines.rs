@@ -4,6 +4,8 @@ use std::io::{self, BufRead, BufReader, Read};
 
 use serde_json::value::RawValue;
 
+use crate::cli::output::{CliError, usage};
+
 /// The library refuses longer messages.
 const MAX_LINE_BYTES: usize = 64 << 20;
 /// A line that is too long is skipped. Beyond this length, it may never end.
@@ -88,10 +90,17 @@ fn opens_document(text: &[u8], is_first: bool) -> bool {
 }
 
 /// Validates JSON without converting it, so numbers keep every digit. The error does not quote the text.
-pub(super) fn parse(text: &[u8]) -> Parsed {
+fn parse(text: &[u8]) -> Parsed {
     let text = str::from_utf8(text).map_err(|_| "invalid UTF-8")?;
     serde_json::from_str(text)
         .map_err(|error| format!("invalid JSON: {error}").replace(" line 1 column", " column"))
+}
+
+/// Reads a payload that was given on the command line.
+pub(super) fn parse_argument(text: &str) -> Result<Box<RawValue>, CliError> {
+    parse(text.as_bytes()).map_err(|error| {
+        usage(format!(r#"the payload is {error}; quote it for the shell, as in '"text"' or '{{"id": 1}}'"#))
+    })
 }
 
 #[cfg(test)]

@@ -5,13 +5,14 @@ use std::time::Duration;
 
 use askama::Template;
 
+use super::schedules::ScheduleList;
 use super::{Frame, PageResult, render};
 use crate::cli::dashboard::chart::Chart;
 use crate::cli::dashboard::link::Link;
 use crate::cli::dashboard::problems::{self, ProblemRow};
 use crate::cli::dashboard::source::{OpenQueue, Source};
 use crate::cli::dashboard::text;
-use crate::runner::{HistorySpan, InstanceInfo, ScheduleInfo, TaskHistory, TaskState};
+use crate::runner::{HistorySpan, InstanceInfo, TaskHistory, TaskState};
 
 /// How many running tasks are shown for each instance.
 const RUNNING_SHOWN: usize = 6;
@@ -28,7 +29,7 @@ struct QueuePage<'a> {
     shows_day: bool,
     charts: [Chart; 3],
     instances: Vec<InstanceInfo>,
-    schedules: Vec<ScheduleInfo>,
+    schedules: ScheduleList<'a>,
 }
 
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
@@ -56,7 +57,8 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
             .running
             .sort_by_key(|task| (task.queue != queue.stats.queue, task.started.is_none(), task.started));
     }
-    let (charts, schedules) = (Chart::all(&history, queue.backlog()), queue.client.schedules()?);
+    let charts = Chart::all(&history, queue.backlog());
+    let schedules = ScheduleList::read(&queue.client, "")?;
     let mut tasks = history.tasks;
     tasks.sort_by_key(|task| Reverse(task.average));
     let page =

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::iter;
 use std::time::Duration;
 
-use super::PlannedStep;
+use super::planner::PlannedStep;
 use crate::base::text::counted;
 use crate::base::{Instant, log};
 use crate::runner::store::QueueStore;
@@ -16,8 +16,8 @@ const LOG_PAUSE: Duration = Duration::from_secs(60);
 
 /// The occurrences that were skipped since the last warning.
 #[derive(Debug, Default)]
-pub(in crate::runner::leader) struct SkippedOccurrences {
-    pub(in crate::runner::leader) count: usize,
+pub(crate) struct SkippedOccurrences {
+    pub(crate) count: usize,
     has_more: bool,
     schedules: BTreeSet<String>,
     logged_at: Option<Instant>,
@@ -49,7 +49,7 @@ impl SkippedOccurrences {
         }
     }
 
-    pub(in crate::runner::leader) fn log(&self, store: &QueueStore) {
+    pub(crate) fn log(&self, store: &QueueStore) {
         let Some(first) = self.schedules.first() else { return };
         let schedules = match self.schedules.len() {
             1 => format!("the schedule {first:?}"),

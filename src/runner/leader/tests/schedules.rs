@@ -135,7 +135,7 @@ fn a_periodic_task_whose_reply_was_lost_is_not_added_again() {
     for _ in 0..2 {
         // The same, with what was read before the first call.
         let run = |term: &mut LeaderTerm<'_>| {
-            PeriodicScheduler::default().run_schedules(term, &schedules, 0, done + 20_000)
+            PeriodicScheduler::default().planner.run_schedules(term, &schedules, 0, done + 20_000)
         };
         leader.with(run).expect("an answer");
         assert_eq!(dues(&server).len(), 2);
@@ -173,7 +173,7 @@ fn a_schedule_that_no_instance_declares_does_not_run_and_is_removed_after_a_day(
     let now = server_ms(&server);
     let mut run = |leads_for| {
         let mut scheduler = PeriodicScheduler::default();
-        scheduler.leads_since = Some(now - leads_for);
+        scheduler.planner.leads_since = Some(now - leads_for);
         leader.with(|term| scheduler.run(term)).expect("it leads");
         (server.command(&["HLEN", SCHEDULES]).int() > 0, server.command(&["XLEN", STREAM]).int())
     };
@@ -184,11 +184,11 @@ fn a_schedule_that_no_instance_declares_does_not_run_and_is_removed_after_a_day(
     let retire = |ago: Duration| {
         server.command(&["HSET", SCHEDULES, "retired:name", &(now - millis(ago)).to_string()])
     };
-    retire(periodic::KEPT_FOR - CAP);
-    assert_eq!(run(periodic::REMOVES_NONE_FOR + 1), (true, 0));
-    retire(periodic::KEPT_FOR + CAP);
+    retire(periodic::declared::KEPT_FOR - CAP);
+    assert_eq!(run(periodic::declared::REMOVES_NONE_FOR + 1), (true, 0));
+    retire(periodic::declared::KEPT_FOR + CAP);
     assert_eq!(run(0), (true, 0), "its instance may just be starting, too");
-    assert_eq!(run(periodic::REMOVES_NONE_FOR + 1), (false, 0));
+    assert_eq!(run(periodic::declared::REMOVES_NONE_FOR + 1), (false, 0));
 }
 
 #[test]
@@ -250,7 +250,7 @@ fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
                 .schedules()
                 .declare("one", &schedules, is_first)
                 .expect("an answer");
-            scheduler.reconciled_at = None;
+            scheduler.declared.reconciled_at = None;
             leader.with(|term| scheduler.run(term)).expect("it leads");
         };
         look(true);
@@ -328,7 +328,7 @@ fn run_at(leader: &mut Leader, names: &[String], now: u64) {
     let names = Vec::from_iter(names.iter().map(String::as_str));
     leader.with(|term| {
         let schedules = term.session.schedules().read_many(&names, 100).expect("an answer");
-        PeriodicScheduler::default().run_schedules(term, &schedules, 0, now).expect("it leads");
+        PeriodicScheduler::default().planner.run_schedules(term, &schedules, 0, now).expect("it leads");
     });
 }
 
@@ -410,7 +410,7 @@ impl Succession {
 
         let mut scheduler = PeriodicScheduler::default();
         // Reconciling could restore the declared policy.
-        scheduler.reconciled_at = Some(Instant::now() + 10 * CAP);
+        scheduler.declared.reconciled_at = Some(Instant::now() + 10 * CAP);
         Self { leader, scheduler, server, zero }
     }
 
@@ -443,6 +443,29 @@ fn an_occurrence_is_missed_after_a_crash_or_between_terms_but_not_in_a_term_that
     ];
     for (ending, policy, expected) in cases {
         assert_eq!(Succession::new(ending, policy).dispatched(), expected, "{ending}, {policy}");
+    }
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_stored_schedule_inherits_occurrences_only_from_a_leader_that_ran_stored_ones() {
+    // The last term has the token 0.
+    let cases: [(_, &[u64]); 2] = [("0", &[2, 3, 6]), ("", &[])];
+    for (leaders, expected) in cases {
+        let mut succession = Succession::new("stopped", "skip");
+        let server = &succession.server;
+        let keys = &succession.leader.chores.store.keys;
+        let hash = keys.stored_schedules();
+        server.command(&["RENAME", SCHEDULES, &hash]);
+        server.command(&["DEL", DECLARATIONS]);
+        server.command(&["HSET", SCHEDULES, "stored", "1"]);
+        server.command(&["HSET", &hash, "leaders", leaders]);
+        server.command(&["ZADD", &keys.stored_due(), "0", "name"]);
+        succession.scheduler.declared.reconciled_at = None;
+
+        assert_eq!(succession.dispatched(), expected);
+        let noted = format!("{} {leaders}", succession.leader.leadership.token());
+        assert_eq!(succession.server.command(&["HGET", &hash, "leaders"]).text(), noted.trim());
     }
 }
 
@@ -490,7 +513,7 @@ fn a_unique_schedule_runs_only_its_first_inherited_occurrence() {
 fn a_unique_schedule_catches_up_on_what_was_due_before_its_leader_was_ready() {
     let mut succession = Succession::new("stopped", "all");
     succession.set("message", &unique_message(1, 600));
-    succession.scheduler.leads_since = Some(succession.zero);
+    succession.scheduler.planner.leads_since = Some(succession.zero);
     assert_eq!(succession.dispatched(), [1]);
     assert_eq!(field_of_schedule(&succession.server, "done"), (succession.zero + 1000).to_string());
 }
@@ -506,9 +529,9 @@ fn unreadable_terms_delay_the_schedules_only_for_a_while() {
     server.command(&["SET", leader.elector.identity().0.term(), "of the wrong type"]);
 
     let mut scheduler = PeriodicScheduler::default();
-    scheduler.leads_since = Some(now + millis(CAP));
+    scheduler.planner.leads_since = Some(now + millis(CAP));
     assert!(leader.with_term(true, |term| scheduler.run(term)).is_err());
-    scheduler.leads_since = Some(now - periodic::AWAITS_TERMS_FOR);
+    scheduler.planner.leads_since = Some(now - periodic::planner::AWAITS_TERMS_FOR);
     leader.with_term(true, |term| scheduler.run(term)).expect("it leads");
     assert!(!dues(&server).is_empty());
     assert_eq!(leader.events.len(), 1);
@@ -521,7 +544,7 @@ fn occurrences_that_are_skipped_soon_after_a_warning_wait_for_the_next() {
     for is_logged in [true, false] {
         succession.set("done", &succession.zero.to_string());
         succession.look().expect("it leads");
-        assert_eq!(succession.scheduler.skipped.count == 0, is_logged);
+        assert_eq!(succession.scheduler.planner.skipped.count == 0, is_logged);
     }
 }
 
@@ -540,7 +563,7 @@ fn a_new_leader_retires_no_schedule_before_its_instance_has_declared() {
     assert_eq!(server.command(&["HEXISTS", SCHEDULES, "retired:name"]).int(), 0);
     declare(&server, "every 300d", &id, true);
     leader.with(|term| scheduler.run(term)).expect("it leads");
-    assert!(scheduler.reconciled_at.is_some());
+    assert!(scheduler.declared.reconciled_at.is_some());
 }
 
 #[test]

@@ -1,7 +1,7 @@
 -- Reads what a queue's statistics leave out, in bounded samples.
 -- KEYS: retries, own delayed tasks, delayed tasks of workflows, outbox, expiries of the records, schedules.
 -- Returns the time in Unix ms; for each of the first four keys its size and its first score; the names and expiries of
--- unfinished batches; and the names of some schedules.
+-- unfinished batches; the names of some declared schedules; and whether there are stored ones (1 or 0).
 --#include "../../../lua/time.lua"
 
 local set_keys, expiries, schedules = {unpack(KEYS, 1, 4)}, KEYS[5], KEYS[6]
@@ -28,10 +28,12 @@ if add_batches(digits(now), '+inf', 'BYSCORE', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
   add_batches(digits(now + SEALED_BATCH_LASTS_MS - 60000), digits(now + OPEN_BATCH_LASTS_MS), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
 end
 
+local has_stored = false
 if redis.call('EXISTS', schedules) == 1 then
+  has_stored = redis.pcall('HMGET', schedules, 'stored')[1]
   -- Without the permission for it, the schedules are read in full.
   local found = redis.pcall('HSCAN', schedules, 0, 'MATCH', 'done:*', 'COUNT', 4 * SAMPLE)
   for i = 1, found[2] and #found[2] or 0, 2 do names[#names + 1] = string.sub(found[2][i], 6) end
   if found.err then names = false end
 end
-return {digits(now), sets, batches, names}
+return {digits(now), sets, batches, names, has_stored and 1 or 0}

@@ -13,16 +13,17 @@ use std::time::Duration;
 use super::queue::InspectionStore;
 use crate::base::{between, from_unix_ms};
 use crate::election::Leader;
-use crate::lua::constants::{OPEN_BATCH_LASTS_MS, SEALED_BATCH_LASTS_MS};
+use crate::lua::constants::{NEVER_DUE_SCORE, OPEN_BATCH_LASTS_MS, PAUSED_SCORE, SEALED_BATCH_LASTS_MS};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     CRASHES, HistorySpan, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, Stats,
-    TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
+    StoredSchedules, TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
 };
 use crate::runner::store::reply::parse_id;
 use crate::runner::store::{DelayedSet, Registry, Script, Session, is_denied, script};
 
 const PROBE: Script = script!("inspect/probe");
+const COUNT_STORED: Script = script!("inspect/count_stored");
 
 const OPEN_BATCH_LASTS: Duration = Duration::from_millis(OPEN_BATCH_LASTS_MS);
 const SEALED_BATCH_LASTS: Duration = Duration::from_millis(SEALED_BATCH_LASTS_MS);
@@ -32,6 +33,8 @@ const MAX_BATCHES: usize = 5;
 const SEARCHED: u32 = 200;
 /// For how many suspects the crash record is read.
 const CHECKED_SUSPECTS: usize = 50;
+/// How many active stored schedules are read, and how many paused ones.
+const STORED_SAMPLE: usize = 20;
 /// A batch that has changed more recently is not read.
 const BUSY_BATCH: Duration = Duration::from_secs(1);
 
@@ -83,8 +86,9 @@ impl InspectionStore<'_> {
     /// idle batches.
     fn read_sets(&mut self, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
         // The server's time in Unix ms; a `SetReply` for each of the first four keys below; the ids and expiries of some
-        // unfinished batches; and the names of some schedules (`None` if the user may not sample those).
-        type ProbeReply = (u64, [SetReply; 4], Vec<(String, u64)>, Option<Vec<String>>);
+        // unfinished batches; the names of some declared schedules (`None` if the user may not sample those); and
+        // whether there are stored ones.
+        type ProbeReply = (u64, [SetReply; 4], Vec<(String, u64)>, Option<Vec<String>>, bool);
         let Session { store, keys, .. } = self.session;
         let eval = PROBE.eval(&[
             &keys.retries(),
@@ -94,7 +98,7 @@ impl InspectionStore<'_> {
             &keys.expiries(),
             &keys.schedules(),
         ]);
-        let (now_ms, [retries, own, workflow, outbox], batch_expiries, schedule_names): ProbeReply = self
+        let (now_ms, [retries, own, workflow, outbox], batch_expiries, schedule_names, has_stored): ProbeReply = self
             .session
             .query(&keys.retries(), &eval)
             .map_err(|error| Error::call(format!("inspect queue {:?}", store.name), error))?;
@@ -122,7 +126,31 @@ impl InspectionStore<'_> {
         };
         details.schedules = schedules.into_iter().map(Into::into).collect();
 
-        self.add_idle_batches(batch_expiries, now_ms, details)
+        self.add_idle_batches(batch_expiries, now_ms, details)?;
+        if has_stored {
+            details.stored_schedules = self.read_stored_schedules()?;
+        }
+        Ok(())
+    }
+
+    fn read_stored_schedules(&mut self) -> Result<StoredSchedules, Error> {
+        let key = self.session.keys.stored_due();
+        let (total, active, due, paused) = self
+            .session
+            .query(&key, &COUNT_STORED.eval(&[&key]))
+            .map_err(|error| Error::call(format!("count the stored schedules in {key:?}"), error))?;
+
+        let mut schedules = self.session.schedules();
+        let mut sample = schedules.read_stored_between(0, NEVER_DUE_SCORE - 1, STORED_SAMPLE)?;
+        if paused > 0 {
+            sample.extend(schedules.read_stored_between(PAUSED_SCORE, PAUSED_SCORE, STORED_SAMPLE)?);
+        }
+        // One whose name an instance declares is not meant to run.
+        let declared = schedules.read(&Vec::from_iter(sample.iter().map(|stored| stored.name.as_str())))?;
+        sample.retain(|stored| declared.iter().all(|other| other.is_retired || other.name != stored.name));
+
+        let sample = sample.into_iter().map(Into::into).collect();
+        Ok(StoredSchedules { total, active, due, paused, sample })
     }
 
     /// Adds the batches that have been idle for longest. `expiries` is a sample of the unfinished ones: the id of each, and

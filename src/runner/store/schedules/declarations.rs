@@ -29,13 +29,22 @@ use crate::redis::Reply;
 use crate::runner::error::Error;
 use crate::runner::model::DeclaredSchedule;
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
-use crate::runner::store::reply::{text, text_pairs};
+use crate::runner::store::reply::{array, malformed, text_pairs, unsigned};
 use crate::runner::store::{ChoreFence, Script, script};
 
 const DECLARE_SCHEDULES: Script = script!("schedules/declare");
 
 /// After a failed read of the instance records, the leader does without them for this many times as long as it took.
 const PAUSE_FACTOR: u32 = 10;
+
+/// What the leader learns when it reconciles.
+pub(crate) struct Reconciliation {
+    /// When the declarations were last applied, in Unix µs. The schedules' definitions stay the same for as long
+    /// as that time does. It is `None` if they may not, as while an older release writes them directly.
+    pub(crate) applied_at: Option<u64>,
+    /// The queue has stored schedules.
+    pub(crate) has_stored: bool,
+}
 
 /// One call of `declare.lua`.
 struct Declaration<'a> {
@@ -94,14 +103,11 @@ impl ScheduleStore<'_> {
 
     /// Makes the schedules match what the live instances declare. The script skips that while the declarations stay the
     /// same, unless `is_forced`.
-    ///
-    /// Returns when the declarations were last applied, in Unix µs. The schedules' definitions stay the same for as long
-    /// as that time does. It is `None` if they may not, as while an older release writes them directly.
     pub(crate) fn reconcile(
         &mut self,
         fence: &ChoreFence<'_>,
         is_forced: bool,
-    ) -> Result<Option<u64>, Error> {
+    ) -> Result<Reconciliation, Error> {
         let declaration = Declaration {
             action: if is_forced { "redo" } else { "check" },
             instance: fence.id.as_str(),
@@ -110,8 +116,9 @@ impl ScheduleStore<'_> {
         };
 
         let key = self.session.keys.schedules();
-        let applied_at = self.send_declaration(declaration).map_err(|error| not_read(&key, error))?;
-        Ok(text(&applied_at).and_then(|micros| micros.parse().ok()))
+        let reply = self.send_declaration(declaration).map_err(|error| not_read(&key, error))?;
+        let [applied_at, has_stored] = array(reply).ok_or_else(|| not_read(&key, malformed()))?;
+        Ok(Reconciliation { applied_at: unsigned(&applied_at), has_stored: unsigned(&has_stored) == Some(1) })
     }
 
     /// Runs `declare.lua`, and returns its reply. It needs no fence, since its result does not depend on who leads.

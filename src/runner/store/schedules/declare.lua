@@ -11,7 +11,8 @@
 -- KEYS: schedules, declarations, and the instance records unless this is a cluster.
 -- ARGV: 'start', 'renew', 'withdraw', or for the leader 'check' or 'redo'; instance id; its schedules as JSON {name: [timing, missed, message]};
 -- channel; for how many ms an instance record is valid; on a cluster, the records as a JSON list (empty if unknown).
--- Returns when the declarations were last applied, in Unix µs; or nil if that has to be done every time.
+-- Returns when the declarations were last applied, in Unix µs, or nil if that has to be done every time; and for the leader,
+-- whether there are stored schedules.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
@@ -262,6 +263,8 @@ local function apply_all(sets)
   return next(is_done)
 end
 
+local is_leader = action == 'check' or action == 'redo'
+local has_stored = is_leader and redis.pcall('HGET', schedules, 'stored') == '1'
 local is_ours = (tonumber(redis.pcall('PTTL', declarations)) or 0) > LASTS_IN_9215A0F
 local applied = is_ours and not has_anonymous and decode(redis.call('HGET', declarations, 'applied:'))
 local own = action == 'renew' and redis.call('HGET', declarations, 'instance:' .. caller)
@@ -270,11 +273,10 @@ applied = applied and action ~= 'redo' and (applied.sample == '' or redis.call('
 if applied and (action == 'check' or own) and summarize(applied.ids) == applied.summary then
   if own then push_pair(added[declarations], 'instance:' .. caller, (renewed(own))) end
   save()
-  return applied.at
+  return {applied.at, has_stored}
 end
 
 known = by_kind(redis.call('HGETALL', declarations))
-local is_leader = action == 'check' or action == 'redo'
 if not is_leader then
   local value, set = renewed(known.instance[caller])
   if set ~= 'stopped' then put(known, 'set', set, declared_json) end
@@ -297,4 +299,4 @@ put(known, 'applied', '', is_noted and cjson.encode(applied) or nil)
 save()
 -- If the user may not publish, the leader finds the change at its next poll.
 if has_changed and not is_leader then redis.pcall('PUBLISH', channel, 'new') end
-return is_noted and applied.at or false
+return {is_noted and applied.at or false, has_stored}

@@ -5,11 +5,12 @@ use std::time::Duration;
 use redis::{Cmd, Value};
 use sha1::{Digest, Sha1};
 
-use super::{SCHEDULES_PER_CALL, ScheduleStore};
+use super::{SCHEDULES_PER_CALL, ScheduleStore, hash_of};
 use crate::base::millis;
 use crate::base::text::counted;
+use crate::lua::constants::NEVER_DUE_SCORE;
 use crate::runner::error::Error;
-use crate::runner::model::{StoredSchedule, TaskMessage, UniqueLock};
+use crate::runner::model::{ScheduleRecord, TaskMessage, UniqueLock};
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{list, malformed, text};
@@ -23,10 +24,12 @@ const MAX_BYTES: usize = 256 << 10;
 
 /// How to advance a schedule. Times are in Unix ms.
 pub(crate) struct ScheduleStep<'a> {
-    pub(crate) schedule: &'a StoredSchedule,
+    pub(crate) schedule: &'a ScheduleRecord,
     /// The occurrences to add a task for.
     pub(crate) due: Vec<u64>,
     pub(crate) done_until: u64,
+    /// When the schedule needs a look after this step. `u64::MAX` means never.
+    pub(crate) next_look: u64,
     /// It adds a unique task.
     pub(crate) needs_lock: bool,
     /// If another task holds the unique lock, the occurrence stays due instead of being skipped.
@@ -40,6 +43,8 @@ pub(crate) enum ScheduleRun {
     Locked,
     /// The schedule has changed since it was read.
     Changed,
+    /// An instance declares the name of this stored schedule, which has advanced without a task.
+    Overridden,
     /// The server has refused this step, so it stays due.
     Refused(Error),
 }
@@ -48,7 +53,7 @@ pub(crate) enum ScheduleRun {
 enum StepLock {
     Unneeded,
     ForScript { message: String, keys: [String; 2], value: String, lasts: Duration },
-    Taken { message: String },
+    Taken { message: String, lock: UniqueLock, was_free: bool },
     HeldByAnother,
 }
 
@@ -76,7 +81,7 @@ impl ScheduleStore<'_> {
     }
 
     /// Adds each schedule's task once for each time that is due in its step, and advances the schedule. Returns a result for
-    /// each step. `steps` must not be empty.
+    /// each step. `steps` must not be empty, and be all of declared or all of stored schedules.
     ///
     /// A unique task first takes its lock. If another task holds the lock, none is added, and the schedule advances only if
     /// the step does not wait for the lock.
@@ -94,13 +99,18 @@ impl ScheduleStore<'_> {
         }
 
         let mut script_keys = vec![key.as_str(), &keys.stream];
+        let are_stored = steps[0].schedule.is_stored;
+        let stored_keys = [keys.stored_schedules(), keys.stored_due()];
+        if are_stored {
+            script_keys.extend(stored_keys.iter().map(String::as_str));
+        }
         for lock in &locks {
             if let StepLock::ForScript { keys, .. } = lock {
                 script_keys.extend(keys.iter().map(String::as_str));
             }
         }
         let mut eval = fence.eval(RUN_SCHEDULES, &script_keys);
-        eval.arg(id_seed());
+        eval.arg(id_seed()).arg(are_stored);
         for (step, lock) in steps.iter().zip(&locks) {
             append_step(&mut eval, step, lock);
         }
@@ -108,8 +118,19 @@ impl ScheduleStore<'_> {
         let reply = fence.send(&mut self.session, &key, &eval, || running(keys, steps))?;
         let replies = list(reply).filter(|replies| replies.len() == steps.len());
         let replies = replies.ok_or_else(|| Error::call(running(keys, steps), malformed()))?;
-        let results = steps.iter().zip(&locks).zip(&replies);
-        Ok(results.map(|((step, lock), reply)| parse_run(keys, step, lock, reply)).collect())
+
+        let mut results = Vec::new();
+        for ((step, lock), reply) in steps.iter().zip(locks).zip(&replies) {
+            let result = parse_run(keys, step, &lock, reply);
+            // No task will release this lock. One that was not free may belong to the task of an earlier attempt.
+            if let StepLock::Taken { lock, was_free: true, .. } = lock
+                && matches!(result, ScheduleRun::Changed | ScheduleRun::Overridden)
+            {
+                self.session.locks().release_requested(&[lock])?;
+            }
+            results.push(result);
+        }
+        Ok(results)
     }
 
     /// The script takes a unique task's lock, except on a cluster, where this takes it in a call of its own.
@@ -143,7 +164,7 @@ impl ScheduleStore<'_> {
             Ok(Some(taken)) => {
                 // A lock has two possible keys, and the message must name the one that was taken.
                 task.unique_key = taken.lock.name.into();
-                Ok(StepLock::Taken { message: task.to_json() })
+                Ok(StepLock::Taken { message: task.to_json(), lock, was_free: taken.was_free })
             }
             Ok(None) => Ok(StepLock::HeldByAnother),
             Err(error) => Err(Error::call(running(keys, &[step]), error).into()),
@@ -151,15 +172,16 @@ impl ScheduleStore<'_> {
     }
 }
 
-/// Appends the eight arguments that `run.lua` takes for a schedule.
+/// Appends the ten arguments that `run.lua` takes for a schedule.
 fn append_step(eval: &mut Cmd, step: &ScheduleStep<'_>, lock: &StepLock) {
     let schedule = step.schedule;
     let due = Vec::from_iter(step.due.iter().map(u64::to_string)).join(" ");
 
-    eval.arg(&schedule.name).arg(schedule.done_until);
+    eval.arg(&schedule.name).arg(schedule.declared_at).arg(step.next_look.min(NEVER_DUE_SCORE));
+    eval.arg(schedule.done_until);
     match lock {
         StepLock::Unneeded => eval.arg(step.done_until).arg(&schedule.message).arg(due),
-        StepLock::ForScript { message, .. } | StepLock::Taken { message } => {
+        StepLock::ForScript { message, .. } | StepLock::Taken { message, .. } => {
             eval.arg(step.done_until).arg(message).arg(due)
         }
         // The schedule advances without a task.
@@ -178,6 +200,7 @@ fn parse_run(keys: &QueueKeys, step: &ScheduleStep<'_>, lock: &StepLock, reply: 
     }
     match text(reply) {
         Some("changed") => ScheduleRun::Changed,
+        Some("overridden") => ScheduleRun::Overridden,
         Some("done") if !matches!(lock, StepLock::HeldByAnother) => ScheduleRun::Done,
         // The script has replied "duplicate", or the lock was found to be held before it ran.
         _ => ScheduleRun::Locked,
@@ -185,8 +208,9 @@ fn parse_run(keys: &QueueKeys, step: &ScheduleStep<'_>, lock: &StepLock, reply: 
 }
 
 /// The lock of a unique schedule's next task. Its value is made from the schedule, so that every later attempt recognises it.
-fn lock_of_next_run(keys: &QueueKeys, schedule: &StoredSchedule, task: &TaskMessage<'_>) -> UniqueLock {
-    let digest = Sha1::digest(format!("{} {} {}", keys.schedules(), schedule.done_until, schedule.name));
+fn lock_of_next_run(keys: &QueueKeys, schedule: &ScheduleRecord, task: &TaskMessage<'_>) -> UniqueLock {
+    let digest =
+        Sha1::digest(format!("{} {} {}", hash_of(keys, schedule), schedule.done_until, schedule.name));
     UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest)
 }
 
@@ -196,5 +220,5 @@ fn running(keys: &QueueKeys, steps: &[&ScheduleStep<'_>]) -> String {
         0 => String::new(),
         count => format!(" and {}", counted(count, "other")),
     };
-    format!("run the schedule {:?}{others} in {:?}", steps[0].schedule.name, keys.schedules())
+    format!("run the schedule {:?}{others} in {:?}", steps[0].schedule.name, hash_of(keys, steps[0].schedule))
 }

@@ -1,0 +1,97 @@
+//! Setting, finding and removing a schedule by its name, which is unique among all queues of a group.
+//!
+//! The task chooses a schedule's queue, so a caller that has only the name cannot know it.
+
+use std::sync::Arc;
+
+use super::ScheduleStore;
+use super::stored::name_is_declared;
+use crate::runner::error::Error;
+use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
+use crate::runner::store::reply::is_denied;
+use crate::runner::store::{QueueStore, Registry};
+
+impl ScheduleStore<'_> {
+    /// Stores a schedule in this queue, in place of any stored one with its name.
+    pub(crate) fn set_in_group(&mut self, schedule: &DeclaredSchedule) -> Result<(), Error> {
+        let name = schedule.name.as_str();
+        // The leader looks only at registered queues.
+        let registry = self.session.registry().ensure_registered()?;
+        let elsewhere = self.find_elsewhere(&registry, name)?;
+        if let Some((queue, _)) = elsewhere.iter().find(|(_, found)| found.is_declared()) {
+            return Err(name_is_declared("set", name, queue));
+        }
+
+        // The old one goes first, so that no occurrence is dispatched in two queues.
+        for (queue, _) in &elsewhere {
+            self.check_settable(name)?;
+            self.session.for_queue(queue).schedules().remove_stored(&[name])?;
+        }
+        self.write_stored(schedule)
+    }
+
+    /// Removes the stored schedule with this name, and returns whether there was one. Fails if there is only a declared one.
+    pub(crate) fn remove_from_group(&mut self, name: &str) -> Result<bool, Error> {
+        let mut removed = self.remove_stored(&[name])?;
+        let registry = self.session.registry().read()?;
+        let elsewhere = self.find_elsewhere(&registry, name)?;
+        // A declared schedule can hide a stored one.
+        for (queue, _) in &elsewhere {
+            removed += self.session.for_queue(queue).schedules().remove_stored(&[name])?;
+        }
+        if removed > 0 {
+            return Ok(true);
+        }
+
+        self.check_undeclared("remove", name)?;
+        match elsewhere.iter().find(|(_, found)| found.is_declared()) {
+            Some((queue, _)) => Err(name_is_declared("remove", name, queue)),
+            None => Ok(false),
+        }
+    }
+
+    /// Like [`find`](Self::find), in any queue. It also returns the name of that queue.
+    pub(crate) fn find_in_group(&mut self, name: &str) -> Result<Option<(Arc<str>, ScheduleRecord)>, Error> {
+        let here = self.find(name)?.map(|found| (Arc::clone(&self.session.store.name), found));
+        if here.as_ref().is_some_and(|(_, found)| !found.is_retired) {
+            return Ok(here);
+        }
+        let registry = self.session.registry().read()?;
+        Ok(self.find_elsewhere(&registry, name)?.pop().map(|(queue, found)| (queue.name, found)).or(here))
+    }
+
+    /// The schedules with this name in the other queues that this user may read, unless they are retired.
+    fn find_elsewhere(
+        &mut self,
+        registry: &Registry,
+        name: &str,
+    ) -> Result<Vec<(QueueStore, ScheduleRecord)>, Error> {
+        let own = self.session.store;
+        // No schedule can be in a queue whose name is invalid.
+        let queues = registry.queues().flat_map(|queue| own.sibling(&queue));
+
+        let mut found = Vec::new();
+        for queue in queues.filter(|queue| queue.name != own.name) {
+            let result = self.session.for_queue(&queue).schedules().find(name);
+            match result {
+                Ok(Some(schedule)) if !schedule.is_retired => found.push((queue, schedule)),
+                Err(error) if !is_denied(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(found)
+    }
+
+    /// Fails if this queue would refuse a schedule with this name.
+    fn check_settable(&mut self, name: &str) -> Result<(), Error> {
+        self.check_undeclared("set", name)?;
+        self.session.check_memory().map_err(|error| Error::call(format!("set the schedule {name:?}"), error))
+    }
+
+    fn check_undeclared(&mut self, verb: &str, name: &str) -> Result<(), Error> {
+        if self.read(&[name])?.iter().any(ScheduleRecord::is_declared) {
+            return Err(name_is_declared(verb, name, self.session.store));
+        }
+        Ok(())
+    }
+}

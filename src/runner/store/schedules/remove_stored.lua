@@ -1,0 +1,24 @@
+-- Removes stored schedules, and with the last one the marker. It works on a full server.
+-- KEYS: stored schedules, their due times, their names, declared schedules.
+-- ARGV: names.
+-- Returns how many of them there were.
+--#include "../includes/access.lua"
+
+local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
+local KINDS = {'timing', 'missed', 'message', 'done', 'declared', 'last', 'paused'}
+
+check_access(due_index, 'ZREM')
+check_access(names, 'ZRANGE')
+
+local removed = 0
+for _, name in ipairs(ARGV) do
+  local fields = {}
+  for at, kind in ipairs(KINDS) do fields[at] = kind .. ':' .. name end
+  local parts = redis.call('HDEL', schedules, unpack(fields)) + redis.call('ZREM', due_index, name) + redis.call('ZREM', names, name)
+  if parts > 0 then removed = removed + 1 end
+end
+if not redis.call('ZRANGE', due_index, 0, 0)[1] then
+  redis.call('HDEL', declared, 'stored')
+  redis.call('HDEL', schedules, 'leaders')
+end
+return removed

@@ -1,0 +1,44 @@
+-- Adds or changes a stored schedule, and restores whatever it lacks. It writes nothing if all is there already.
+-- KEYS: stored schedules, their due times, their names, declared schedules.
+-- ARGV: name, timing, missed, message, its score if it starts now, channel.
+-- Returns 1, or 0 if an instance declares this name.
+--#include "../../../lua/time.lua"
+--#include "../includes/access.lua"
+--#include "../includes/scores.lua"
+
+local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
+local name, timing, missed, message = unpack(ARGV, 1, 4)
+local first_due, channel = tonumber(ARGV[5]), ARGV[6]
+
+local is_declared, is_marked = unpack(redis.call('HMGET', declared, 'declared:' .. name, 'stored'))
+if is_declared then return 0 end
+
+local now = server_millis()
+local old_timing, old_missed, old_message, done, version, is_paused = unpack(redis.call('HMGET', schedules,
+  'timing:' .. name, 'missed:' .. name, 'message:' .. name, 'done:' .. name, 'declared:' .. name, 'paused:' .. name))
+done, version = tonumber(done), tonumber(version)
+local old_score, is_listed = tonumber(redis.call('ZSCORE', due_index, name)), redis.call('ZSCORE', names, name)
+
+local score = old_score
+local restarts = timing ~= old_timing or not done
+if restarts then
+  done, score = now, first_due
+elseif not score or done > now then
+  -- The index was lost, or the clock was set back. The leader works out what follows.
+  score = now
+end
+if is_paused then score = PAUSED_SCORE end
+
+local has_changed = restarts or missed ~= old_missed or message ~= old_message or not version
+if not has_changed and score == old_score and is_listed and is_marked then return 1 end
+
+local earliest = read_score(redis.call('ZRANGE', due_index, 0, 0, 'WITHSCORES')[2] or 'inf')
+check_memory(due_index)
+redis.call('HSET', declared, 'stored', 1)
+redis.call('HSET', schedules, 'timing:' .. name, timing, 'missed:' .. name, missed, 'message:' .. name, message,
+  'done:' .. name, digits(done), 'declared:' .. name, digits(math.max(now, (version or 0) + 1)))
+redis.call('ZADD', names, 0, name)
+redis.call('ZADD', due_index, digits(score), name)
+-- The leader wakes for the earliest score anyway. If the user may not publish, it finds this one at its next poll.
+if score < earliest or not is_marked then redis.pcall('PUBLISH', channel, 'set') end
+return 1

@@ -1,0 +1,190 @@
+//! The schedules that clients have set in one queue. There can be too many to read them all, so they have two indexes.
+//!
+//! - Their hash has the fields of declared schedules, apart from `retired` and `revived`. `declared` is a version: the time
+//!   of the last change, and always larger than the one before.
+//! - Its field `leaders` has the tokens of the last leaders that ran them, which those of older releases do not.
+//! - `stored-due` scores each name by when the leader looks at it next. `done` alone decides what is due, so a score that is
+//!   too early only costs a look. `NEVER_DUE_SCORE` and `PAUSED_SCORE` come after all times.
+//! - `stored-names` sorts the names, for listings.
+//!
+//! While there is any, the hash of the declared schedules has the [marker](super::MARKER). It tells the leader to look, and keeps the
+//! leaders of older releases from forgetting the queue.
+
+use redis::Value;
+
+use super::{SCHEDULES_PER_CALL, ScheduleStore, not_read, parse_missed};
+use crate::lua::constants::NEVER_DUE_SCORE;
+use crate::runner::error::Error;
+use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
+use crate::runner::store::reply::{array, int, list, malformed, text, unsigned};
+use crate::runner::store::{ChoreError, ChoreFence, QueueStore, Script, script};
+use crate::schedule::ScheduleTiming;
+
+const SET_STORED: Script = script!("schedules/set_stored");
+const READ_STORED: Script = script!("schedules/read_stored");
+const NOTE_LEADER: Script = script!("schedules/note_stored_leader");
+const POSTPONE_STORED: Script = script!("schedules/postpone_stored");
+const REMOVE_STORED: Script = script!("schedules/remove_stored");
+
+/// How many schedules one call reads, and after how many bytes it stops.
+const MAX_READ: usize = 2 * SCHEDULES_PER_CALL;
+const MAX_READ_BYTES: usize = 512 << 10;
+
+/// The start of a range of an index, as far as one call reads it.
+pub(crate) struct StoredRange {
+    /// Empty only if the range is.
+    pub(crate) schedules: Vec<ScheduleRecord>,
+    /// The lowest score in the whole index.
+    pub(crate) first_score: Option<u64>,
+    /// The tokens of the last leaders that ran the stored schedules.
+    pub(crate) leaders: Vec<String>,
+}
+
+impl ScheduleStore<'_> {
+    /// Reads the first stored schedules that need a look at this time, in Unix ms.
+    pub(crate) fn read_stored_due(&mut self, now: u64) -> Result<StoredRange, Error> {
+        self.read_range(&self.session.keys.stored_due(), ["-inf", &now.to_string(), "BYSCORE"], MAX_READ)
+    }
+
+    /// Reads the first stored schedules with scores from `min` to `max`, as far as they fit into one call.
+    pub(crate) fn read_stored_between(
+        &mut self,
+        min: u64,
+        max: u64,
+        limit: usize,
+    ) -> Result<Vec<ScheduleRecord>, Error> {
+        let index = self.session.keys.stored_due();
+        Ok(self.read_range(&index, [&min.to_string(), &max.to_string(), "BYSCORE"], limit)?.schedules)
+    }
+
+    /// Reads the first stored schedules whose names come after this one, in as many calls as that takes.
+    pub(crate) fn read_stored_after(
+        &mut self,
+        after: &str,
+        limit: usize,
+    ) -> Result<Vec<ScheduleRecord>, Error> {
+        let index = self.session.keys.stored_names();
+        let mut found = Vec::<ScheduleRecord>::new();
+        while found.len() < limit {
+            let from = format!("({}", found.last().map_or(after, |last| &last.name));
+            let part = self.read_range(&index, [&from, "+", "BYLEX"], limit - found.len())?.schedules;
+            if part.is_empty() {
+                break;
+            }
+            found.extend(part);
+        }
+        Ok(found)
+    }
+
+    /// Removes these stored schedules, and returns how many of them there were.
+    pub(crate) fn remove_stored(&mut self, names: &[&str]) -> Result<usize, Error> {
+        let keys = self.stored_keys();
+        let keys = keys.each_ref().map(String::as_str);
+        let mut removed = 0;
+        for part in names.chunks(SCHEDULES_PER_CALL) {
+            let count = self.session.query::<usize>(keys[0], &REMOVE_STORED.eval_with(&keys, part));
+            removed +=
+                count.map_err(|error| Error::call(format!("remove a schedule from {:?}", keys[0]), error))?;
+        }
+        Ok(removed)
+    }
+
+    /// Gives later scores to stored schedules, by name, which [`read_stored_due`](Self::read_stored_due) has returned for `now`.
+    pub(crate) fn postpone_stored(
+        &mut self,
+        fence: &ChoreFence<'_>,
+        scores: &[(&str, u64)],
+        now: u64,
+    ) -> Result<(), ChoreError> {
+        let key = self.session.keys.schedules();
+        let index = self.session.keys.stored_due();
+        for part in scores.chunks(SCHEDULES_PER_CALL) {
+            let mut eval = fence.eval(POSTPONE_STORED, &[&key, &index]);
+            eval.arg(now).arg(part);
+            fence.send(&mut self.session, &key, &eval, || format!("postpone schedules in {index:?}"))?;
+        }
+        Ok(())
+    }
+
+    /// Records that this leader runs the stored schedules.
+    pub(crate) fn note_stored_leader(&mut self, fence: &ChoreFence<'_>) -> Result<(), ChoreError> {
+        let key = self.session.keys.schedules();
+        let hash = self.session.keys.stored_schedules();
+        let eval = fence.eval(NOTE_LEADER, &[&key, &hash]);
+        fence.send(&mut self.session, &key, &eval, || format!("record the leader in {hash:?}")).map(drop)
+    }
+
+    pub(super) fn read_stored(&mut self, name: &str) -> Result<Option<ScheduleRecord>, Error> {
+        let only = format!("[{name}");
+        Ok(self.read_range(&self.session.keys.stored_names(), [&only, &only, "BYLEX"], 1)?.schedules.pop())
+    }
+
+    /// Adds or changes a stored schedule in this queue.
+    pub(super) fn write_stored(&mut self, schedule: &DeclaredSchedule) -> Result<(), Error> {
+        let DeclaredSchedule { name, timing, missed, message, .. } = schedule;
+        let failed = |error| Error::call(format!("set the schedule {name:?}"), error);
+        let now = self.session.server_millis().map_err(failed)?;
+        let first = ScheduleTiming::parse(timing).map_err(Error::options)?.next_after(now);
+
+        let keys = self.stored_keys();
+        let mut eval = SET_STORED.eval(&keys.each_ref().map(String::as_str));
+        eval.arg(name).arg(timing).arg(missed).arg(message);
+        eval.arg(first.unwrap_or(NEVER_DUE_SCORE)).arg(self.session.keys.schedules_channel());
+        let reply = self.session.send(&keys[0], &eval).map_err(failed)?;
+        if int(&reply) == Some(1) { Ok(()) } else { Err(name_is_declared("set", name, self.session.store)) }
+    }
+
+    /// `range` has the arguments of `ZRANGE`.
+    fn read_range(&mut self, index: &str, range: [&str; 3], limit: usize) -> Result<StoredRange, Error> {
+        let key = self.session.keys.stored_schedules();
+        let mut eval = READ_STORED.eval_with(&[&key, index], &range);
+        eval.arg(limit.min(MAX_READ)).arg(MAX_READ_BYTES);
+        let reply = self.session.send(&key, &eval);
+        reply
+            .and_then(|reply| parse_range(reply).ok_or_else(malformed))
+            .map_err(|error| not_read(&key, error))
+    }
+
+    /// The keys of the scripts that set and remove.
+    fn stored_keys(&self) -> [String; 4] {
+        let keys = self.session.keys;
+        [keys.stored_schedules(), keys.stored_due(), keys.stored_names(), keys.schedules()]
+    }
+}
+
+/// The error for a client that tries to `verb` a declared schedule.
+pub(super) fn name_is_declared(verb: &str, name: &str, queue: &QueueStore) -> Error {
+    Error::options(format!(
+        "could not {verb} the schedule {name:?}: a runner declares it in queue {:?}; change that runner's periodic() and deploy it",
+        queue.name
+    ))
+}
+
+fn parse_range(reply: Value) -> Option<StoredRange> {
+    let [rows, first_score, leaders] = array(reply)?;
+    Some(StoredRange {
+        schedules: list(rows)?.into_iter().map(parse_row).collect::<Option<_>>()?,
+        first_score: unsigned(&first_score),
+        leaders: text(&leaders).unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
+    })
+}
+
+/// A schedule that lacks a necessary field gets no timing or no message. So it is still listed, and reported as unreadable.
+fn parse_row(row: Value) -> Option<ScheduleRecord> {
+    let [timing, missed, message, done, version, last, paused, name] = array(row)?;
+    let times = unsigned(&done).zip(unsigned(&version));
+    let (done_until, declared_at) = times.unwrap_or_default();
+    Some(ScheduleRecord {
+        name: text(&name)?.to_owned(),
+        timing: times.and(text(&timing)).unwrap_or_default().to_owned(),
+        missed: parse_missed(text(&missed)),
+        message: text(&message).unwrap_or_default().to_owned(),
+        done_until,
+        declared_at,
+        is_retired: false,
+        revived_at: 0,
+        last_id: text(&last).map(str::to_owned),
+        is_paused: paused != Value::Nil,
+        is_stored: true,
+    })
+}
