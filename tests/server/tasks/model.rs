@@ -60,6 +60,10 @@ fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
         let mut step = |groups: &mut [Group<'_>], index: usize, operation: Operation| {
             log.push(format!("group {index}: {operation:?}"));
             groups[index].perform(&operation);
+            // The comparison after the next operation covers this one too.
+            if matches!(operation, Operation::Schedule(..)) {
+                return;
+            }
             // The other group must not have changed.
             groups.iter_mut().for_each(Group::settle);
             let expected: usize = groups.iter().map(|group| group.model.locks()).sum();
@@ -70,7 +74,12 @@ fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
         };
         for _ in 0..STEPS {
             let index = random.random_range(0..groups.len());
-            for operation in operation::draw(&groups[index].model, random.random()) {
+            let seed: u64 = random.random();
+            let for_schedules = &mut StdRng::seed_from_u64(!seed);
+            for operation in operation::draw(&groups[index].model, seed) {
+                if let Some(edit) = operation::draw_schedule_step(&groups[index].model, for_schedules) {
+                    step(&mut groups, index, edit);
+                }
                 step(&mut groups, index, operation);
             }
         }

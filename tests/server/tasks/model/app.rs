@@ -10,13 +10,17 @@ use taskrunner::runner::{Client, Dispatched, Error, Queue, Retry, Task};
 
 /// Longer than any sequence.
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
-/// The interval of every schedule.
+/// The interval of every declared schedule.
 pub(super) const YEAR: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The queues of the jobs. Only the new version knows the second, but an old leader has to do its chores.
 pub(super) const QUEUES: [&str; 2] = ["queue", "bulk \"ü\""];
 /// The queue of the periodic tasks, which is never paused.
 pub(super) const TICKS: &str = "ticks";
+
+/// The old version declares a schedule with this name, and clients store one.
+pub(super) const SHARED_NAME: &str = "nightly";
+pub(super) const STORED_NAMES: [&str; 3] = [SHARED_NAME, "stored", "done:(Jörg's) {report}"];
 
 pub(super) fn queue(name: &str) -> Queue {
     Queue::named(name).reclaim_delay(HOUR)
@@ -36,7 +40,7 @@ pub(super) enum Version {
 impl Version {
     /// The new version renames one schedule. Each has its name and the version as its payload.
     pub(super) fn schedules(self) -> [&'static str; 2] {
-        ["done:both", if self == Self::Old { "nightly" } else { "nightly \"ü\"" }]
+        ["done:both", if self == Self::Old { SHARED_NAME } else { "nightly \"ü\"" }]
     }
 
     pub(super) fn serves(self, queue: usize) -> bool {
@@ -45,6 +49,19 @@ impl Version {
 
     pub(super) fn runs(self, kind: Kind) -> bool {
         self == Self::New || !matches!(kind, Kind::Added | Kind::Changed)
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StoredDefinition {
+    /// The interval. It is at most a `YEAR`.
+    pub(super) days: u32,
+    pub(super) version: Version,
+}
+
+impl StoredDefinition {
+    pub(super) fn payload(self, name: &str) -> (String, Version) {
+        (format!("stored {name}"), self.version)
     }
 }
 

@@ -36,11 +36,23 @@ impl Clock<'_> {
         self.run(&["PUBLISH", &format!("taskrunner:wake:{}", self.of_stream("limits")), "timer"]);
     }
 
-    pub(super) fn make_schedules_due(&self) {
-        let script = "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do
-            if string.find(field, '^done:') then redis.call('HSET', KEYS[1], field, (redis.call('TIME')[1] - ARGV[1]) .. '000') end
-        end";
-        self.run(&["EVAL", script, "1", &self.of_stream("schedules"), &YEAR.as_secs().to_string()]);
+    /// Makes the schedule with this name due, or all of them.
+    pub(super) fn make_schedules_due(&self, name: Option<&str>) {
+        let script = "local declared, stored, due_index = unpack(KEYS)
+            local done, only = (redis.call('TIME')[1] - ARGV[1]) .. '000', ARGV[2]
+            for _, key in ipairs({declared, stored}) do
+                for _, field in ipairs(redis.call('HKEYS', key)) do
+                    local name = string.match(field, '^done:(.*)')
+                    if name and name == (only or name) then
+                        redis.call('HSET', key, field, done)
+                        if key == stored and not redis.call('HGET', key, 'paused:' .. name) then redis.call('ZADD', due_index, 1, name) end
+                    end
+                end
+            end";
+        let [declared, stored, due_index] =
+            ["schedules", "stored-schedules", "stored-due"].map(|key| self.of_stream(key));
+        let command = ["EVAL", script, "3", &declared, &stored, &due_index, &YEAR.as_secs().to_string()];
+        self.run(&[&command, name.as_slice()].concat());
         self.wake("schedules");
     }
 

@@ -3,6 +3,7 @@
 //! It does no I/O, and knows nothing of the other group.
 
 mod coalescing;
+mod schedules;
 mod workflow;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,6 +12,8 @@ use serde::{Deserialize, Serialize};
 use taskrunner::runner::Cancellation;
 
 use self::coalescing::KeyWaits;
+use self::schedules::ModelSchedule;
+pub(super) use self::schedules::StoredSnapshot;
 use self::workflow::{ModelBatch, TaskFlow};
 use super::app::{Form, Job, Kind, QUEUES, Verdict, Version};
 use super::operation::Operation;
@@ -38,6 +41,7 @@ pub(super) struct Model {
     steps: usize,
     /// Every schedule that was ever declared, and whether it is due.
     schedules: BTreeMap<&'static str, bool>,
+    stored: BTreeMap<&'static str, ModelSchedule>,
 }
 
 #[derive(Debug)]
@@ -93,6 +97,8 @@ pub(super) enum State {
 pub(super) enum Outcome {
     Done,
     Duplicate,
+    /// An instance declares the schedule's name.
+    Refused,
     Cancelled(Cancellation),
     Count(u64),
 }
@@ -263,6 +269,7 @@ impl Model {
     fn change(&mut self, operation: &Operation) -> Outcome {
         match *operation {
             Operation::Workflow(ref step) => return self.change_workflow(step),
+            Operation::Schedule(name, step) => return self.change_schedule(name, step),
             Operation::Dispatch(ref job) if self.is_locked(job) => {
                 self.tasks.push(ModelTask::new(job.clone(), State::Refused));
                 return Outcome::Duplicate;
@@ -333,7 +340,10 @@ impl Model {
                 }
                 return Outcome::Count(count);
             }
-            Operation::Tick => self.schedules.values_mut().for_each(|is_due| *is_due = true),
+            Operation::Tick => {
+                self.schedules.values_mut().for_each(|is_due| *is_due = true);
+                self.stored.values_mut().for_each(ModelSchedule::make_due);
+            }
             Operation::Start(version) => {
                 self.started_instances += 1;
                 self.instances.insert(self.started_instances, version);
@@ -396,6 +406,7 @@ impl Model {
                 self.awaited.push(Event::Started(task.job.clone()));
             }
         }
+        self.run_stored_schedules();
         for (name, version) in self.declared() {
             if self.schedules.insert(name, false) == Some(true) {
                 self.awaited.push(Event::Fired(name.to_owned(), version));

@@ -1,5 +1,6 @@
 //! A real group beside its model: performs each operation on both, and compares them.
 
+mod schedules;
 mod workflow;
 
 use std::collections::{BTreeMap, HashMap};
@@ -12,7 +13,7 @@ use taskrunner::runner::{Batch, Client, DeadLetterFilter, Error, ErrorKind, Task
 
 use super::app::{Form, HOUR, Job, Kind, Options, QUEUES, TICKS, Version};
 use super::clock::Clock;
-use super::expected::{Event, Model, Outcome, Snapshot};
+use super::expected::{Event, Model, Outcome, Snapshot, StoredSnapshot};
 use super::operation::Operation;
 use super::process::{Instance, Order, Report, host};
 use crate::tasks::clients::connect;
@@ -51,6 +52,7 @@ impl<'a> Group<'a> {
         let client = &self.client;
         match *operation {
             Operation::Workflow(ref step) => return self.execute_workflow(step),
+            Operation::Schedule(name, step) => return self.execute_schedule(name, step),
             Operation::Dispatch(ref job) | Operation::Delay(ref job) => {
                 let dispatch = job.kind.task().queue(QUEUES[job.queue]).prepare(client).headers(&job.headers);
                 let dispatch =
@@ -118,7 +120,7 @@ impl<'a> Group<'a> {
                     .delete_dead_letters(&self.dead_letter(task)?)
                     .map(Outcome::Count);
             }
-            Operation::Tick => self.clock(TICKS).make_schedules_due(),
+            Operation::Tick => self.clock(TICKS).make_schedules_due(None),
             Operation::Start(version) => self.start(self.model.started_instances, version),
             Operation::Stop(instance) => self.instances.remove(&instance).expect("it runs").stop(),
             Operation::RedisOutage => {
@@ -240,7 +242,8 @@ impl<'a> Group<'a> {
                 assert_eq!(id, self.ids[&job.number], "the id of {job:?} has changed");
             }
         }
-        let expected = Vec::from_iter((0..QUEUES.len()).map(|queue| self.model.snapshot(queue)));
+        let queues = Vec::from_iter((0..QUEUES.len()).map(|queue| self.model.snapshot(queue)));
+        let expected = (queues, self.model.stored_snapshot());
         eventually(CAP, || match self.snapshots() {
             Ok(found) if found == expected => Ok(()),
             found => Err(format!("group {}: expected {expected:?}, found {found:?}", self.name)),
@@ -249,12 +252,15 @@ impl<'a> Group<'a> {
         self.model.assert_newest_payloads_win();
     }
 
-    fn snapshots(&self) -> Result<Vec<Snapshot>, Error> {
+    fn snapshots(&self) -> Result<(Vec<Snapshot>, StoredSnapshot), Error> {
         let schedules = self.client.for_queue(TICKS)?.schedules()?;
-        let schedules = schedules.iter().filter(|one| one.next.is_some());
+        let (stored, declared): (Vec<_>, Vec<_>) = schedules.into_iter().partition(|one| one.stored);
+        let schedules = declared.iter().filter(|one| one.next.is_some());
         let schedules = Vec::from_iter(schedules.map(|one| one.payload.as_str()));
         let mut admin = self.server.admin();
-        QUEUES.iter().map(|queue| self.snapshot(&mut admin, queue, &schedules)).collect()
+        let stored = self.stored_snapshot(&mut admin, stored);
+        let queues = QUEUES.iter().map(|queue| self.snapshot(&mut admin, queue, &schedules));
+        Ok((queues.collect::<Result<_, _>>()?, stored))
     }
 
     /// `schedules` has the payloads of the group's active schedules.

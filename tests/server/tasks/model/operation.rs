@@ -4,7 +4,9 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{RngExt, SeedableRng};
 
-use super::app::{Form, Job, Kind, Options, QUEUES, Verdict, Version};
+use super::app::{
+    Form, Job, Kind, Options, QUEUES, SHARED_NAME, STORED_NAMES, StoredDefinition, Verdict, Version,
+};
 use super::expected::{Model, ModelTask, State};
 
 /// Fewer than an instance has workers, so every task that can run must start.
@@ -46,6 +48,17 @@ pub(super) enum Operation {
     /// Nobody reaches Redis for longer than the reclaim delay.
     RedisOutage,
     Workflow(WorkflowStep),
+    Schedule(&'static str, ScheduleStep),
+}
+
+/// What happens to a stored schedule.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ScheduleStep {
+    Set(StoredDefinition),
+    Remove,
+    SetPaused(bool),
+    /// It becomes due while there is no instance.
+    MakeDue,
 }
 
 /// Batches are numbered like tasks.
@@ -142,6 +155,22 @@ pub(super) fn draw(model: &Model, seed: u64) -> Vec<Operation> {
     choices.choose_weighted(random, |(weight, _)| *weight).expect("there is a choice").1.clone()
 }
 
+/// May draw a step of a stored schedule. It starts no task, so the next operation can follow at once.
+pub(super) fn draw_schedule_step(model: &Model, random: &mut StdRng) -> Option<Operation> {
+    let name = *STORED_NAMES.choose(random).filter(|name| model.can_predict_schedule(name))?;
+    let version = if random.random() { Version::New } else { Version::Old };
+    let definition = StoredDefinition { days: random.random_range(364..=365), version };
+    let is_only_stored = model.is_stored(name) && name != SHARED_NAME;
+    let step = match random.random_range(0..12) {
+        0..4 => ScheduleStep::Set(definition),
+        4 => ScheduleStep::Remove,
+        5..7 if is_only_stored => ScheduleStep::SetPaused(random.random_ratio(1, 3)),
+        _ if is_only_stored && model.instances.is_empty() => ScheduleStep::MakeDue,
+        _ => return None,
+    };
+    Some(Operation::Schedule(name, step))
+}
+
 /// One version of an idle key dies, the next one succeeds, and then the dead letters are requeued.
 fn outage(model: &Model, job: &Job) -> Option<Vec<Operation>> {
     use Operation::*;
@@ -215,6 +244,9 @@ fn workflow_steps(
 pub(super) fn wind_down(model: &Model) -> Option<Operation> {
     if let Some(queue) = model.paused.iter().position(|is_paused| *is_paused) {
         return Some(Operation::SetPaused(queue, false));
+    }
+    if let Some(name) = STORED_NAMES.into_iter().find(|name| model.is_stored(name)) {
+        return Some(Operation::Schedule(name, ScheduleStep::Remove));
     }
     if let Some(batch) = model.batches.iter().position(|batch| !batch.is_sealed) {
         return Some(Operation::Workflow(WorkflowStep::Seal(batch)));
