@@ -22,6 +22,7 @@ list='
 timing       8  deadlines, takeovers, handovers and stops, measured
 failover    22  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
+schedules    3  10,000 stored schedules through kills, deploys and edits, and a rollback; needs the git history
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
 dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; installs sqlite3
 endings     15  every state, ending and feature of a task; also with unreadable payloads, refused commands and Lua 5.4
@@ -82,6 +83,11 @@ run() {
     queue-model)
         QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
             cargo test --test server -- --include-ignored tasks::model::
+        ;;
+    schedules)
+        soak schedules::
+        # The last release that does not know stored schedules.
+        tests/scripts/upgrade_from.sh 0.1.5 --exact upgrade::stored::they_wait_while_{the_release_leads,go_holds_the_lease}
         ;;
     endings) cargo test --test server tasks::endings:: ;;
     dispatch)

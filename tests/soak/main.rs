@@ -14,6 +14,7 @@ mod logins;
 mod monitoring;
 mod problems;
 mod run_command;
+mod schedules;
 mod shards;
 mod tasks;
 mod timing;
