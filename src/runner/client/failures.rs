@@ -99,8 +99,8 @@ impl Client {
     ///
     /// A coalescing task also stays if a newer one with its key has succeeded since, unless the filter selects it by an id.
     ///
-    /// Each task is moved in one step. On a cluster up to 100 are added first and then deleted, so that they can run twice if
-    /// this process dies in between. Other clients skip those dead letters meanwhile, for at most six call limits.
+    /// Each task is moved in one step. On a cluster it is added first and then deleted, so that it can run twice if this
+    /// process dies in between. Other clients skip that dead letter meanwhile, for at most six call limits.
     ///
     /// # Errors
     ///

@@ -81,7 +81,7 @@ impl DeadLetterStore<'_> {
         self.forget_failures(&failures, &kept)
     }
 
-    /// Requeues with one script the letters that a script can move, and copies the others.
+    /// Requeues with one script the letters that a script can move, and the others one by one.
     fn move_back(
         &mut self,
         filter: &DeadLetterFilter,
@@ -95,7 +95,10 @@ impl DeadLetterStore<'_> {
         if !moved.is_empty() {
             self.requeue_by_script(filter, &moved, done)?;
         }
-        self.requeue_by_copy(filter, &copied, done)
+        for letter in &copied {
+            self.requeue_by_copy(filter, letter, done)?;
+        }
+        Ok(())
     }
 
     /// Moves dead letters on the server, so that their content does not have to be sent. If the server refuses some, it
