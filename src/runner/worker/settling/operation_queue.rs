@@ -23,9 +23,9 @@ pub(super) struct OperationQueue<T> {
     backoff: Backoff,
     /// Until when the queue pauses, if the last call failed.
     paused_until: Option<Instant>,
-    /// When the first call failed, if none has succeeded since.
+    /// When the first call failed since the queue was last sent in full.
     failing_since: Option<Instant>,
-    /// The calls have failed for longer than [`LONGEST_PAUSE`], so this is more than one timeout.
+    /// The last call has failed more than [`LONGEST_PAUSE`] after that, so this is more than one timeout.
     keeps_failing: bool,
     /// How many items were dropped since the last report.
     dropped: usize,
@@ -102,17 +102,18 @@ impl<T: Operation> OperationQueue<T> {
 
     /// Begins a pause after a failed call, longer each time, and ends it after a successful one.
     fn record(&mut self, has_succeeded: bool, now: Instant) {
-        self.failing_since = if has_succeeded { None } else { self.failing_since.or(Some(now)) };
-        self.keeps_failing = self.failing_since.is_some_and(|since| now > since + LONGEST_PAUSE);
         if !has_succeeded {
+            self.keeps_failing = now > *self.failing_since.get_or_insert(now) + LONGEST_PAUSE;
             self.paused_until = Some(now + self.backoff.next());
             return;
         }
 
         self.paused_until = None;
+        self.keeps_failing = false;
         // The remaining items may have failed before, so the backoff stays: their next failure pauses for longer.
         if self.items.is_empty() {
             self.backoff.reset();
+            self.failing_since = None;
         }
     }
 
@@ -220,5 +221,17 @@ mod tests {
 
         queue.record(true, now + 3 * LONGEST_PAUSE);
         assert_eq!((queue.load(), queue.clear()), (SettlerLoad::CatchingUp, 10_003));
+    }
+
+    #[test]
+    fn a_queue_whose_calls_fail_and_succeed_in_turn_does_not_hold_up_fetching() {
+        let mut queue = OperationQueue::<Arc<str>>::default();
+        let now = Instant::now();
+        (0..CAPACITY).for_each(|number| queue.push(number.to_string().into()));
+
+        queue.record(false, now);
+        queue.record(true, now + LONGEST_PAUSE);
+        queue.record(false, now + 2 * LONGEST_PAUSE);
+        assert_eq!(queue.load(), SettlerLoad::Normal);
     }
 }
