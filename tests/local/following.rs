@@ -71,3 +71,19 @@ fn metadata_above_the_limit_is_refused() {
     drop(start(1024).expect("at the limit"));
     assert!(start(1025).expect_err("too long").to_string().contains("1025 bytes"));
 }
+
+#[test]
+fn an_instance_that_never_leads_gets_no_on_demote() {
+    let store = MemoryStore::new();
+    let leader = api(&store).start().expect("valid options");
+    leads(&leader);
+    let (demoted, demotions) = unbounded();
+    let builder = api(&store).on_demote(move |demotion| _ = demoted.send(demotion));
+    let follower = builder.start().expect("valid options");
+    follows(&follower);
+
+    follower.step_down(LONG).expect("it holds nothing");
+    follower.set_candidate(false).expect("it holds nothing");
+    follower.stop().expect("a clean stop");
+    assert!(demotions.is_empty() && follower.on_demote().is_empty());
+}

@@ -140,4 +140,14 @@ mod tests {
         ranking.term_succeeded();
         assert_eq!(ranking.rank(second(1001)), Rank::DEFAULT);
     }
+
+    #[test]
+    fn failures_count_for_at_most_a_week() {
+        let day = |number: u64| Instant::from_millis(number * 24 * 60 * 60 * 1000);
+        let mut ranking = Ranking::new(0);
+        ranking.term_failed(day(0));
+        ranking.term_failed(day(30));
+        assert_eq!(ranking.rank(day(36)), Rank::new(2, 0));
+        assert_eq!(ranking.rank(day(37)), Rank::DEFAULT);
+    }
 }

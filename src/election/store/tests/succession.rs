@@ -172,3 +172,31 @@ fn a_clean_term_ends_the_report_of_failures_and_only_a_step_down_that_of_a_resta
         assert_eq!(is_reported(&fleet), is_still_reported, "{ending}, then {next_ending}");
     }
 }
+
+#[test]
+#[ignore = "needs a server"]
+fn a_group_is_stable_again_after_a_good_term_or_an_hour() {
+    // Five terms fail, and a sixth has this ending. Then the start of one term is moved into the past.
+    for (ending, field, seconds, is_stable) in [
+        ("stopped", "term:6", 0_u64, false),
+        ("stopped", "term:6", 60, true),
+        ("stepped_down", "term:6", 0, true),
+        ("resigned", "term:6", 0, true),
+        ("lead_ended", "term:1", 3600, false),
+        ("lead_ended", "term:2", 3600, true),
+    ] {
+        let mut fleet = Fleet::new();
+        (0..5).for_each(|_| fleet.term(1, 1, "lead_ended"));
+        fleet.term(1, 1, ending);
+
+        let entry = fleet.server.command(&["HGET", fleet.caller.group.term(), field]);
+        let mut words = Vec::from_iter(entry.text().split(' ').map(str::to_owned));
+        let since_us: u64 = words[1].parse().expect("the start follows the token");
+        let earlier_us: u64 = since_us - seconds * 1_000_000;
+        words[1] = earlier_us.to_string();
+        fleet.server.command(&["HSET", fleet.caller.group.term(), field, &words.join(" ")]);
+
+        let gives_way = fleet.attempt("lower", 0, false).is_none();
+        assert_eq!(gives_way, is_stable, "{ending}, {field} began {seconds} s earlier");
+    }
+}

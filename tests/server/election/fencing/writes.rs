@@ -1,11 +1,11 @@
 //! A fence runs commands only for the current term.
 
-use std::thread;
+use std::{io, thread};
 
 use harness::cluster::join;
 use harness::electors::{LONG, MS, SAFE_TTL, builder, leads, long_lease, term_of};
 use harness::{CAP, Proxy, Reply, Server, eventually};
-use redis::{Connection, pipe};
+use redis::{Connection, ConnectionLike, RedisResult, Value, pipe};
 use taskrunner::election::{Elector, ErrorKind, Fence, Leadership, MemoryStore, Shards, WorkResult};
 
 use crate::connections::logins::{rights, set_user};
@@ -288,4 +288,58 @@ fn a_term_from_a_memory_store_writes_until_it_loses_its_lease() {
         assert_eq!(write(term).expect_err("the lease has expired").kind(), ErrorKind::NotLeading);
     }
     assert_eq!(server.command(&["GET", "n"]).text(), "2");
+}
+
+#[test]
+fn a_fence_key_has_no_expiry_and_a_write_restores_it_after_a_deletion() {
+    let server = Server::start();
+    let mut connection = connect(&server.url());
+    let [old, new] = [9, 10].map(|token| Fence::by_key(&Leadership::for_test(token), "fence"));
+    new.exec(&mut connection, &[], &pipe()).expect("the highest so far");
+    assert_eq!(server.command(&["PTTL", "fence"]), Reply::Int(-1));
+
+    server.command(&["DEL", "fence"]);
+    old.exec(&mut connection, &[], &pipe()).expect("the fence has lost its token");
+    new.exec(&mut connection, &[], &pipe()).expect("the highest so far");
+    assert_eq!(old.exec(&mut connection, &[], &pipe()).expect_err("stale").kind(), ErrorKind::NotLeading);
+}
+
+/// A connection on which every call times out.
+struct LostReplies {
+    calls: u32,
+}
+
+impl ConnectionLike for LostReplies {
+    fn req_packed_command(&mut self, _: &[u8]) -> RedisResult<Value> {
+        self.calls += 1;
+        Err(io::Error::from(io::ErrorKind::TimedOut).into())
+    }
+
+    fn req_packed_commands(&mut self, sent: &[u8], _: usize, _: usize) -> RedisResult<Vec<Value>> {
+        Ok(vec![self.req_packed_command(sent)?])
+    }
+
+    fn get_db(&self) -> i64 {
+        0
+    }
+
+    fn check_connection(&mut self) -> bool {
+        true
+    }
+
+    fn is_open(&self) -> bool {
+        true
+    }
+}
+
+#[test]
+fn a_write_whose_reply_is_lost_is_not_repeated() {
+    let server = Server::start();
+    let elector = long_lease(&server.url(), "lost").start().expect("good options");
+    let term = leads(&elector);
+    for fence in [Fence::by_lease(&term), Fence::by_key(&term, "fence")] {
+        let mut connection = LostReplies { calls: 0 };
+        let error = fence.exec(&mut connection, &["n"], pipe().incr("n", 1)).expect_err("no reply");
+        assert_eq!((error.kind(), connection.calls), (ErrorKind::Transient, 1));
+    }
 }
