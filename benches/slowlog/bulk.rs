@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 use harness::bench::report::{self, Goal, STAGE_LIMIT, median, number};
 use taskrunner::runner::{DeadLetterSummary, Task, TaskQuery, TaskState};
 
-use super::{HOUR, Payload, Trial};
+use super::{HOUR, Payload, Trial, key};
 
 /// The smaller size is measured several times, since its operations take only milliseconds.
 const SMALL: usize = 5000;
@@ -15,24 +15,33 @@ const LARGE: usize = 50_000;
 /// About as many as `xargs` passes to one command.
 const IDS_PER_COMMAND: usize = 3000;
 
-const QUEUED: &[&str] = &["list", "cancel", "purge"];
+const SEARCH: &str = "list --all --search missing";
+const QUEUED: &[&str] = &["list", SEARCH, "cancel", "purge"];
+const IN_BATCH: &[&str] = &["list the batch", "cancel the batch"];
 
 /// Each backlog, the state of its tasks, and its operations. `cancel` takes every second task, and later ones get the rest.
-const BACKLOGS: [(&str, TaskState, &[&str]); 15] = [
+const BACKLOGS: [(&str, TaskState, &[&str]); 22] = [
     ("waiting", TaskState::Waiting, QUEUED),
     ("waiting and unique", TaskState::Waiting, QUEUED),
     ("waiting after a delay", TaskState::Waiting, QUEUED),
     ("waiting after a retry", TaskState::Waiting, QUEUED),
     ("waiting after a requeue", TaskState::Waiting, QUEUED),
-    ("waiting in a batch", TaskState::Waiting, &["cancel the batch"]),
+    ("waiting in a batch", TaskState::Waiting, IN_BATCH),
+    ("waiting in the old stream", TaskState::Waiting, &["migrate"]),
+    ("coalescing", TaskState::Waiting, QUEUED),
     ("delayed", TaskState::Delayed, QUEUED),
     ("delayed to one time", TaskState::Delayed, QUEUED),
+    ("delayed in a batch", TaskState::Delayed, IN_BATCH),
+    ("delayed and stranded", TaskState::Delayed, &["hand-over"]),
+    ("outbox", TaskState::Waiting, &["hand-over"]),
+    ("limited in a batch", TaskState::Limited, IN_BATCH),
     ("limited", TaskState::Limited, QUEUED),
     ("limited", TaskState::Limited, &["admit --all"]),
-    ("failing", TaskState::Failing, &["list", "cancel", "retry --all", "purge"]),
+    ("failing", TaskState::Failing, &["list", SEARCH, "cancel", "retry --task job", "purge"]),
+    ("failing and due", TaskState::Failing, QUEUED),
     ("unhandled", TaskState::Unhandled, QUEUED),
-    ("dead", TaskState::Dead, &["list", "summarize", "dead requeue --all"]),
-    ("dead", TaskState::Dead, &["dead delete --all"]),
+    ("dead", TaskState::Dead, &["list", SEARCH, "summarize", "dead requeue --task job --newer-than 2h"]),
+    ("dead", TaskState::Dead, &["dead requeue --all --dry-run", "dead delete --all"]),
     ("dead", TaskState::Dead, &["purge"]),
 ];
 
@@ -83,10 +92,13 @@ fn measure(backlog: &str, state: TaskState, operations: &[&'static str], mut cou
                     trial.command(operation, &format!("cancel {}", ids.join(" ")));
                 }
             }
+            "list the batch" => trial.command(operation, &format!("list --all --batch {}", ids[0])),
             "cancel the batch" => {
                 trial.client.cancel_batch(&ids[0]).expect("it is cancelled");
                 // Its final task stays.
-                trial.run_until(operation, trial.instance(), |stats| stats.length == 1);
+                trial.run_until(operation, trial.instance(), |stats| {
+                    (stats.length, stats.delayed, stats.limited) == (1, 0, 0)
+                });
             }
             "purge" => {
                 let deleted = trial.client.inspector().purge("queue", &[state], drop).expect("it is purged");
@@ -119,7 +131,7 @@ fn fill(trial: &mut Trial, backlog: &str, count: usize) -> Option<String> {
 
     match backlog {
         "waiting and unique" => {
-            let unique = job.unique_by(HOUR, |(number, _)| number.to_string());
+            let unique = job.unique_by(HOUR, key);
             assert!(unique.dispatch_many(&client, payloads).iter().all(Result::is_ok));
         }
         "waiting after a delay" => {
@@ -141,10 +153,27 @@ fn fill(trial: &mut Trial, backlog: &str, count: usize) -> Option<String> {
             trial.fill("dead", count, 0);
             trial.command("fill", "dead requeue --all");
         }
-        "waiting in a batch" => {
+        "waiting in the old stream" => trial.fill("migrated", count, 0),
+        "coalescing" => {
+            assert!(job.coalesce_by(key).dispatch_many(&client, payloads).iter().all(Result::is_ok))
+        }
+        "failing and due" => {
+            trial.fill("failing", count, 0);
+            trial.command("fill", "retry --all");
+        }
+        "delayed and stranded" => {
+            let dispatch = job.prepare(&client).header("trace", "1").delay(Duration::from_millis(1));
+            assert!(dispatch.send_many(payloads).iter().all(Result::is_ok));
+        }
+        "waiting in a batch" | "delayed in a batch" | "limited in a batch" => {
+            let job = if backlog.starts_with("limited") { job.concurrency(1) } else { job };
             let mut batch = client.batch(Task::<()>::new("last"), &()).expect("it is opened");
-            for payload in payloads {
-                batch.add(&job, &payload).expect("it is added");
+            if backlog.starts_with("delayed") {
+                for payload in payloads {
+                    batch.add_after(&job, &payload, HOUR).expect("it is added");
+                }
+            } else {
+                batch.add_many(&job, payloads).expect("they are added");
             }
             let id = batch.id().to_owned();
             batch.seal().expect("it is sealed");
