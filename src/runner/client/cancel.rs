@@ -63,7 +63,7 @@ impl Client {
         outcome
     }
 
-    /// Cancels those of about 100 tasks that wait in this client's queue and need no search, with a few round trips for all.
+    /// Cancels those of about 50 tasks that wait in this client's queue and need no search, with a few round trips for all.
     /// Adds their ids to `removed`, even if it then fails.
     #[cfg(feature = "cli")]
     pub(crate) fn remove_waiting(&self, ids: &[String], removed: &mut BTreeSet<String>) -> Result<(), Error> {

@@ -12,8 +12,8 @@ use crate::runner::Cancellation;
 const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and the group's leader ends the others; \
     the final task then runs if the batch is sealed";
 
-/// How many tasks share their calls.
-const IDS_PER_STEP: usize = 100;
+/// How many tasks share their calls. Each can take a binary search, which blocks Redis.
+const IDS_PER_STEP: usize = 50;
 
 pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;

@@ -52,7 +52,7 @@ impl CancellationStore<'_> {
     }
 
     /// Removes those of these tasks that wait and need no search, and adds their ids to `removed`, even if it then fails.
-    /// They share their calls, so pass no more than about 100.
+    /// They share their calls, so pass no more than about 50.
     #[cfg(feature = "cli")]
     pub(crate) fn remove_waiting(
         &mut self,
