@@ -10,6 +10,7 @@ use taskrunner::runner::{Cancellation, DeadLetterFilter, Retry, Stats, Task};
 
 use super::*;
 use crate::ASSEMBLED;
+use crate::connections::logins::set_user;
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// A shorter stream has no index.
@@ -183,6 +184,24 @@ fn unique_follow_ups_for_alternating_queues_are_forwarded_together_and_in_order(
         assert_eq!(Vec::<u32>::from_iter(numbers), Vec::from_iter((0..TASKS / 2).step_by(step)));
     }
     assert_eq!(server.command(&["KEYS", "taskrunner:unique:*"]).list().len() as u32, TASKS / 4);
+    Ok(())
+}
+
+#[test]
+fn a_follow_up_whose_lock_is_denied_holds_up_no_earlier_one() -> TaskResult {
+    let server = Server::start();
+    set_user(&server, "user", &["+@all", "&*", "~[^t]*", "~taskrunner:[^u]*"]);
+    let fan_out = |context: &Context, (): ()| {
+        context.then(job().queue("a"), &1)?;
+        context.then(job().unique(HOUR).queue("a"), &2)
+    };
+    let runner = runner_at(&server.url().replace("//", "//user:user@")).task("first", fan_out).start()?;
+    runner.dispatch("first", &())?;
+    wait_until(|| server.command(&["XLEN", "g:a"]).int() == 1);
+
+    server.command(&["ACL", "SETUSER", "user", "~*"]);
+    wait_until(|| server.command(&["EXISTS", "g:queue:outbox:g"]).int() == 0);
+    assert_eq!(server.command(&["XLEN", "g:a"]).int(), 2);
     Ok(())
 }
 

@@ -261,9 +261,8 @@ impl OutboxStore<'_> {
                 }
                 let (free, blocked) = pass.split_at_blocked(run);
                 if !free.is_empty() {
-                    if self.deliver_or_skip(free, locking, pass, &report)? {
-                        delivered.extend(free.iter().map(|message| message.number));
-                    }
+                    let count = self.deliver_or_skip(free, locking, pass, &report)?;
+                    delivered.extend(free[..count].iter().map(|message| message.number));
                     is_late = Instant::now() >= end;
                 }
                 if !blocked.is_empty() {
@@ -276,25 +275,36 @@ impl OutboxStore<'_> {
         Ok(delivered)
     }
 
-    /// Delivers a run of messages with the same target, or notes in `pass` that they are skipped. Returns whether they were
-    /// delivered. Fails only if the outbox may be on another server by now; other errors go to `report`.
+    /// Delivers a run of messages with the same target, or notes in `pass` that they are skipped. Returns how many of the
+    /// first were delivered. Fails only if the outbox may be on another server by now; other errors go to `report`.
     fn deliver_or_skip(
         &mut self,
         run: &[OutboxMessage],
         locking: Locking,
         pass: &mut OutboxPass,
-        report: impl Fn(Error),
-    ) -> Result<bool, Error> {
+        report: &impl Fn(Error),
+    ) -> Result<usize, Error> {
+        let shares_locks = run.len() > 1 && run.iter().any(|message| message.lock.is_some());
         match self.deliver(run, locking, &mut pass.targets) {
-            Ok(Delivery::Done) => return Ok(true),
+            Ok(Delivery::Done) => return Ok(run.len()),
             Ok(Delivery::WaitsForLock) => pass.skip_for(run, TRY_LOCK_EVERY),
             Err(error) if self.session.connection.is_outdated() => return Err(error),
+            // An ACL that denies one lock's key refuses the whole call. The messages before that one can still go.
+            Err(error) if shares_locks && !error.may_pass() => {
+                for (count, single) in run.chunks(1).enumerate() {
+                    if self.deliver_or_skip(single, locking, pass, report)? == 0 {
+                        pass.skip(&run[count..]);
+                        return Ok(count);
+                    }
+                }
+                return Ok(run.len());
+            }
             Err(error) => {
                 pass.skip_for(run, SKIP_FOR);
                 report(error);
             }
         }
-        Ok(false)
+        Ok(0)
     }
 
     /// Deletes the messages with the `delivered` numbers, and reads those after the forwarder's position. It finds none
