@@ -297,7 +297,7 @@ impl Builder {
     }
 
     /// How long a task without a [timeout](Task::timeout), or a callback on a worker, may run before it counts as hung.
-    /// This only affects [`health`](super::TaskRunner::health) and the metrics: the task keeps running.
+    /// This only affects [`health`](super::TaskRunner::health), the metrics and `taskrunner problems`: the task keeps running.
     ///
     /// Defaults to 10 minutes.
     pub fn hung_after(mut self, time: Duration) -> Self {

@@ -34,7 +34,7 @@ exceptions! {
     SLOW_CALLBACK = "guarantees.md": "By default, callbacks get the safety margin.";
     MISSING_LEASE = "failover.md": "If the new primary lacks the lease, two instances can lead for up to one ttl.";
     OLD_PRIMARY = "failover.md": "There can be two leaders until that partition heals.";
-    NO_PRIMARY = "failover.md": "Nobody leads, and dispatching fails, until Sentinel or the cluster has promoted a replica.";
+    NO_PRIMARY = "failover.md": "Nobody is elected, and dispatching fails, until Sentinel or the cluster has promoted a replica.";
     ERASED_TASK = "lifecycle.md": "Tasks that Redis loses in a restart, failover or eviction are gone.";
     SILENT_INSTANCE = "lifecycle.md": "its process is paused, or cut off from Redis, for longer than the [reclaim delay](#crashes)";
     STOPPED_INSTANCE = "lifecycle.md": "`stop()` interrupts it, or it outlives the grace period";
