@@ -167,7 +167,7 @@ impl Backend {
 
     pub(super) fn set_schedule(&self, schedule: &DeclaredSchedule) -> Result<(), Error> {
         match &self.0 {
-            Storage::Redis(redis) => redis.with_session(|session| session.schedules().set_in_group(schedule)),
+            Storage::Redis(redis) => redis.set_schedule(schedule),
             Storage::Test { queue, name } => {
                 queue.set_schedule(name, schedule.clone());
                 Ok(())
@@ -177,9 +177,7 @@ impl Backend {
 
     pub(super) fn remove_schedule(&self, name: &str) -> Result<bool, Error> {
         match &self.0 {
-            Storage::Redis(redis) => {
-                redis.with_session(|session| session.schedules().remove_from_group(name))
-            }
+            Storage::Redis(redis) => redis.remove_schedule(name),
             Storage::Test { queue, .. } => Ok(queue.remove_schedule(name)),
         }
     }

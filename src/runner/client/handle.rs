@@ -111,7 +111,7 @@ impl ClientBuilder {
     }
 
     /// Makes dispatching durable: it returns `Ok` only once this many replicas have the task. This covers single, bulk and
-    /// delayed dispatch, and needs the `WAIT` command.
+    /// delayed dispatch, and setting or removing a [stored schedule](Client::set_schedule). It needs the `WAIT` command.
     ///
     /// If too few replicas confirm the task within most of the [call limit](Self::call_limit), the error is
     /// [`Unknown`](ErrorKind::Unknown): the task will run unless a failover loses it. Any replica may be promoted, so only

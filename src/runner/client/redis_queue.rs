@@ -9,7 +9,7 @@ use super::workflow::listener::EndListener;
 use crate::base::{Instant, locked};
 use crate::runner::error::Error;
 use crate::runner::model::{
-    AnyTask, BatchInfo, Cancellation, Completion, DelayedDraft, PreparedTask, UniqueLock,
+    AnyTask, BatchInfo, Cancellation, Completion, DeclaredSchedule, DelayedDraft, PreparedTask, UniqueLock,
 };
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::store::{
@@ -175,6 +175,14 @@ impl RedisQueue {
 
     pub(super) fn coalesce_members(&self, batch: &str, ids: &[String]) -> Result<(), Error> {
         self.with_session(|session| session.coalescing().seal_members(batch, ids))
+    }
+
+    pub(super) fn set_schedule(&self, schedule: &DeclaredSchedule) -> Result<(), Error> {
+        self.with_session(|session| session.schedules().set_in_group(schedule, self.shared.replicas))
+    }
+
+    pub(super) fn remove_schedule(&self, name: &str) -> Result<bool, Error> {
+        self.with_session(|session| session.schedules().remove_from_group(name, self.shared.replicas))
     }
 
     pub(super) fn release_locks(&self, locks: &[UniqueLock]) -> Result<(), Error> {

@@ -80,7 +80,7 @@ impl Client {
             after.clone_from(&last.name);
 
             let names = Vec::from_iter(page.iter().map(|schedule| schedule.name.as_str()));
-            removed += self.with_session(|session| session.schedules().remove_stored(&names))? as u64;
+            removed += self.with_session(|session| session.schedules().remove_stored(&names, 0))? as u64;
             progress(removed);
         }
     }

@@ -8,7 +8,7 @@ use super::connection::BoundedConnection;
 use super::keys::QueueKeys;
 use super::queue::QueueStore;
 use super::reply::int;
-use crate::redis::{CallError, Outcome, Reply};
+use crate::redis::{CallError, Outcome, Reply, Request};
 use crate::runner::error::Error;
 
 /// One queue, and the connection on which a thread works with it.
@@ -65,6 +65,15 @@ impl Session<'_> {
     /// Like [`send`](Self::send), and decodes the reply.
     pub(super) fn query<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, CallError> {
         self.connection.query(key, command)
+    }
+
+    /// Sends a script, and waits until this many replicas have its writes.
+    pub(super) fn send_to_replicas(&mut self, key: &str, eval: &Cmd, replicas: u32) -> Reply {
+        if replicas == 0 {
+            return self.send(key, eval);
+        }
+        // The request has one command, and so one reply.
+        self.connection.send_durably(&Request::one(key, eval), replicas, |replies| replies).swap_remove(0)
     }
 
     /// Whether the key exists. An error names the key.

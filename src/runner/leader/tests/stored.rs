@@ -14,7 +14,7 @@ fn set(term: &mut LeaderTerm<'_>, name: &str, message: &str) {
         message: message.into(),
         warning: None,
     };
-    term.session.schedules().set_in_group(&schedule).expect("it is set");
+    term.session.schedules().set_in_group(&schedule, 0).expect("it is set");
 }
 
 /// The first schedules, whenever they are due.
@@ -36,7 +36,7 @@ fn a_schedule_that_has_changed_since_it_was_read_adds_no_task_and_keeps_no_lock(
                 let schedules = read(term);
 
                 if change.starts_with("remove") {
-                    term.session.schedules().remove_stored(&["name"]).expect("an answer");
+                    term.session.schedules().remove_stored(&["name"], 0).expect("an answer");
                 }
                 match change {
                     "remove and set" => set(term, "name", UNIQUE),

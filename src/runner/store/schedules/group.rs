@@ -1,6 +1,7 @@
 //! Setting, finding and removing a schedule by its name, which is unique among all queues of a group.
 //!
 //! The task chooses a schedule's queue, so a caller that has only the name cannot know it.
+//! A change succeeds once the given number of `replicas` have it.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::runner::store::{QueueStore, Registry};
 
 impl ScheduleStore<'_> {
     /// Stores a schedule in this queue, in place of any stored one with its name.
-    pub(crate) fn set_in_group(&mut self, schedule: &DeclaredSchedule) -> Result<(), Error> {
+    pub(crate) fn set_in_group(&mut self, schedule: &DeclaredSchedule, replicas: u32) -> Result<(), Error> {
         let name = schedule.name.as_str();
         // The leader looks only at registered queues.
         let registry = self.session.registry().ensure_registered()?;
@@ -25,21 +26,23 @@ impl ScheduleStore<'_> {
         // The old one goes first, so that no occurrence is dispatched in two queues.
         for (queue, _) in &elsewhere {
             self.check_settable(name)?;
-            self.session.for_queue(queue).schedules().remove_stored(&[name])?;
+            self.session.for_queue(queue).schedules().remove_stored(&[name], replicas)?;
         }
-        self.write_stored(schedule)
+        self.write_stored(schedule, replicas)
     }
 
     /// Removes the stored schedule with this name, and returns whether there was one. Fails if there is only a declared one.
-    pub(crate) fn remove_from_group(&mut self, name: &str) -> Result<bool, Error> {
-        let mut removed = self.remove_stored(&[name])?;
+    pub(crate) fn remove_from_group(&mut self, name: &str, replicas: u32) -> Result<bool, Error> {
+        // A failure in this queue must not leave it running in another.
+        let removed_here = self.remove_stored(&[name], replicas);
         let registry = self.session.registry().read()?;
         let elsewhere = self.find_elsewhere(&registry, name)?;
+        let mut removed = 0;
         // A declared schedule can hide a stored one.
         for (queue, _) in &elsewhere {
-            removed += self.session.for_queue(queue).schedules().remove_stored(&[name])?;
+            removed += self.session.for_queue(queue).schedules().remove_stored(&[name], replicas)?;
         }
-        if removed > 0 {
+        if removed_here? + removed > 0 {
             return Ok(true);
         }
 

@@ -1,6 +1,6 @@
 -- Removes stored schedules, and with the last one the marker. It works on a full server.
 -- KEYS: stored schedules, their due times, their names, declared schedules.
--- ARGV: names.
+-- ARGV: whether a WAIT follows (1 or 0), then names.
 -- Returns how many of them there were.
 --#include "../includes/access.lua"
 
@@ -9,10 +9,12 @@ local KINDS = {'timing', 'missed', 'message', 'done', 'declared', 'last', 'pause
 
 check_access(due_index, 'ZREM')
 check_access(names, 'ZRANGE')
+-- WAIT covers an earlier attempt only if this connection has written since.
+if ARGV[1] == '1' then check_access(schedules, 'HDEL', 'HSET') end
 
 local removed = 0
-for _, name in ipairs(ARGV) do
-  local fields = {}
+for i = 2, #ARGV do
+  local name, fields = ARGV[i], {}
   for at, kind in ipairs(KINDS) do fields[at] = kind .. ':' .. name end
   local parts = redis.call('HDEL', schedules, unpack(fields)) + redis.call('ZREM', due_index, name) + redis.call('ZREM', names, name)
   if parts > 0 then removed = removed + 1 end

@@ -1,17 +1,17 @@
--- Adds or changes a stored schedule, and restores whatever it lacks. It writes nothing if all is there already.
+-- Adds or changes a stored schedule, and restores whatever it lacks.
 -- KEYS: stored schedules, their due times, their names, declared schedules.
--- ARGV: name, timing, missed, message, its score if it starts now, channel.
--- Returns 1, or 0 if an instance declares this name.
+-- ARGV: name, timing, missed, message, its score if it starts now, channel, whether a WAIT follows (1 or 0).
+-- Returns 1, or nil if an instance declares this name.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/scores.lua"
 
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
 local name, timing, missed, message = unpack(ARGV, 1, 4)
-local first_due, channel = tonumber(ARGV[5]), ARGV[6]
+local first_due, channel, is_awaited = tonumber(ARGV[5]), ARGV[6], ARGV[7] == '1'
 
 local is_declared, is_marked = unpack(redis.call('HMGET', declared, 'declared:' .. name, 'stored'))
-if is_declared then return 0 end
+if is_declared then return false end
 
 local now = server_millis()
 local old_timing, old_missed, old_message, done, version, is_paused = unpack(redis.call('HMGET', schedules,
@@ -30,7 +30,8 @@ end
 if is_paused then score = PAUSED_SCORE end
 
 local has_changed = restarts or missed ~= old_missed or message ~= old_message or not version
-if not has_changed and score == old_score and is_listed and is_marked then return 1 end
+-- WAIT covers an earlier attempt only if this connection has written since.
+if not is_awaited and not has_changed and score == old_score and is_listed and is_marked then return 1 end
 
 local earliest = read_score(redis.call('ZRANGE', due_index, 0, 0, 'WITHSCORES')[2] or 'inf')
 check_memory(due_index)

@@ -16,7 +16,7 @@ use super::{SCHEDULES_PER_CALL, ScheduleStore, not_read, parse_missed};
 use crate::lua::constants::NEVER_DUE_SCORE;
 use crate::runner::error::Error;
 use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
-use crate::runner::store::reply::{array, int, list, malformed, text, unsigned};
+use crate::runner::store::reply::{array, decode, int, list, malformed, text, unsigned};
 use crate::runner::store::{ChoreError, ChoreFence, QueueStore, Script, script};
 use crate::schedule::ScheduleTiming;
 
@@ -77,12 +77,15 @@ impl ScheduleStore<'_> {
     }
 
     /// Removes these stored schedules, and returns how many of them there were.
-    pub(crate) fn remove_stored(&mut self, names: &[&str]) -> Result<usize, Error> {
+    pub(crate) fn remove_stored(&mut self, names: &[&str], replicas: u32) -> Result<usize, Error> {
         let keys = self.stored_keys();
         let keys = keys.each_ref().map(String::as_str);
         let mut removed = 0;
         for part in names.chunks(SCHEDULES_PER_CALL) {
-            let count = self.session.query::<usize>(keys[0], &REMOVE_STORED.eval_with(&keys, part));
+            let mut eval = REMOVE_STORED.eval(&keys);
+            eval.arg(replicas > 0).arg(part);
+            let count: Result<usize, _> =
+                self.session.send_to_replicas(keys[0], &eval, replicas).and_then(decode);
             removed +=
                 count.map_err(|error| Error::call(format!("remove a schedule from {:?}", keys[0]), error))?;
         }
@@ -120,7 +123,7 @@ impl ScheduleStore<'_> {
     }
 
     /// Adds or changes a stored schedule in this queue.
-    pub(super) fn write_stored(&mut self, schedule: &DeclaredSchedule) -> Result<(), Error> {
+    pub(super) fn write_stored(&mut self, schedule: &DeclaredSchedule, replicas: u32) -> Result<(), Error> {
         let DeclaredSchedule { name, timing, missed, message, .. } = schedule;
         let failed = |error| Error::call(format!("set the schedule {name:?}"), error);
         let now = self.session.server_millis().map_err(failed)?;
@@ -130,7 +133,8 @@ impl ScheduleStore<'_> {
         let mut eval = SET_STORED.eval(&keys.each_ref().map(String::as_str));
         eval.arg(name).arg(timing).arg(missed).arg(message);
         eval.arg(first.unwrap_or(NEVER_DUE_SCORE)).arg(self.session.keys.schedules_channel());
-        let reply = self.session.send(&keys[0], &eval).map_err(failed)?;
+        eval.arg(replicas > 0);
+        let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).map_err(failed)?;
         if int(&reply) == Some(1) { Ok(()) } else { Err(name_is_declared("set", name, self.session.store)) }
     }
 

@@ -3,11 +3,8 @@
 //! A batch counts its *members*, the tasks that were added to it. Once it is *sealed*, their number is known, and its
 //! *final task* is enqueued when all have ended. Until then, that task waits in the record `final:<batch id>`.
 
-use redis::Cmd;
-
 use super::records::RecordName;
 use crate::base::log;
-use crate::redis::{Reply, Request};
 use crate::runner::error::Error;
 use crate::runner::model::{BatchInfo, PreparedTask};
 use crate::runner::store::pack::Packer;
@@ -86,7 +83,8 @@ impl BatchStore<'_> {
         let mut eval = eval_ending(store, CHANGE_BATCH, &[]);
         eval.arg(change.name()).arg(id).arg(change.value()).arg(keys.cancel_channel()).arg(&other_queues);
         let reply = self
-            .send_to_replicas(&eval, replicas)
+            .session
+            .send_to_replicas(&keys.stream, &eval, replicas)
             .map_err(|error| Error::call(format!("{} batch {id}", change.name()), error))?;
 
         // The script replies "done", "finished", "missing", or "cancelled" if it has sealed a batch that was cancelled.
@@ -107,19 +105,6 @@ impl BatchStore<'_> {
             None | Some("missing") => None,
             Some(outcome) => Some(outcome == "done"),
         })
-    }
-
-    /// Sends a script, and waits until this many replicas have its writes.
-    fn send_to_replicas(&mut self, eval: &Cmd, replicas: u32) -> Reply {
-        let key = &self.session.keys.stream;
-        if replicas == 0 {
-            return self.session.send(key, eval);
-        }
-        // The request has one command, and so one reply.
-        self.session
-            .connection
-            .send_durably(&Request::one(key, eval), replicas, |replies| replies)
-            .swap_remove(0)
     }
 
     /// Reads at most `limit` unfinished batches. Only those still have a record of their final task.

@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, unbounded};
 use harness::calendar::{distant_cron, distant_interval};
 use harness::own_process::in_own_process;
 use harness::warnings::warnings;
-use harness::{CAP, Server, command_proxy, wait_until};
+use harness::{CAP, Replicas, Server, command_proxy, wait_until};
 use taskrunner::runner::{
     Builder, Client, Context, ErrorKind, Missed, Schedule, ScheduleInfo, Task, TaskResult, TaskRunner,
 };
@@ -376,5 +376,41 @@ fn a_group_without_any_sends_no_command_for_them() -> TaskResult {
 
     client.set_schedule("note", "", rarely("bob"))?;
     assert!(has_asked.load(Ordering::SeqCst));
+    Ok(())
+}
+
+#[test]
+fn a_change_and_its_repeat_wait_for_the_replicas() -> TaskResult {
+    let servers = Replicas::start(1);
+    let url = servers.master.url();
+    let client = Client::builder(url, "shop").wait_for_replicas(1).call_limit(CAP).connect()?;
+    for is_set in [true, true, false, false] {
+        let before = writes(&servers.master);
+        if is_set {
+            client.set_schedule(note(), "ada", rarely("ada"))?;
+        } else {
+            client.remove_schedule("ada")?;
+        }
+        assert_ne!(writes(&servers.master), before, "WAIT needs a write to wait for");
+        let exists = servers.replica(0).command(&["EXISTS", "shop:queue:stored-schedules:shop"]).int();
+        assert_eq!(exists, i64::from(is_set));
+    }
+    Ok(())
+}
+
+#[test]
+fn an_unconfirmed_change_is_made_in_any_queue_and_has_an_unknown_outcome() -> TaskResult {
+    let server = Server::start();
+    server.command(&["ACL", "SETUSER", "default", "-wait"]);
+    let client = Client::builder(server.url(), "shop").wait_for_replicas(1).call_limit(CAP).connect()?;
+    for task in [note(), note().queue("reports")] {
+        let error = client.set_schedule(task, "ada", rarely("ada")).expect_err("no replica has it");
+        assert_eq!(error.kind(), ErrorKind::Unknown);
+        assert!(info(&client, "ada").stored);
+
+        let error = client.remove_schedule("ada").expect_err("no replica has it");
+        assert_eq!(error.kind(), ErrorKind::Unknown);
+        assert_eq!(client.schedule("ada")?, None);
+    }
     Ok(())
 }
