@@ -25,6 +25,8 @@ impl Client {
     /// If this client has declared a task of the same name, that task's options apply. The task's queue and uniqueness are
     /// stored with the schedule, so set it again after you change them. In another queue, it starts as a new schedule.
     ///
+    /// It does not check that a runner has a handler for the task, or that the handler can read the payload.
+    ///
     /// # Errors
     ///
     /// [`Permanent`](ErrorKind::Permanent) if the schedule is invalid, its name has more than 512 bytes, its message has more than
