@@ -13,8 +13,8 @@ use crate::cli::args::queue::{ScheduleAction, ScheduleOptions};
 use crate::cli::output::{CliError, Format, JsonObject};
 use crate::runner::{Client, Error, ScheduleInfo};
 
-/// How many schedules are read and printed at a time.
-const PAGE: usize = 2000;
+/// How many schedules are read and printed first.
+const FIRST_PAGE: usize = 2000;
 /// A leader that dies has a successor within this time, unless the group has a long ttl.
 const LATE: Duration = Duration::from_secs(15);
 
@@ -49,7 +49,8 @@ fn list(target: &Target<'_>, options: &ScheduleOptions, console: &Console) -> Re
     let mut listed = 0;
 
     let has_more = loop {
-        let wanted = PAGE.min(limit - listed);
+        // The pages grow, since each one scans all declared schedules.
+        let wanted = FIRST_PAGE.max(4 * listed).min(limit - listed);
         // One more shows whether the list goes on.
         let mut page = target.client.schedules_after(&after, wanted + 1).map_err(read_error)?;
         let has_more = page.len() > wanted;
