@@ -59,8 +59,12 @@ impl ScheduleStore<'_> {
         if here.as_ref().is_some_and(|(_, found)| !found.is_retired) {
             return Ok(here);
         }
-        let registry = self.session.registry().read()?;
-        Ok(self.find_elsewhere(&registry, name)?.pop().map(|(queue, found)| (queue.name, found)).or(here))
+        let registry = self.session.registry().read();
+        match registry.and_then(|registry| self.find_elsewhere(&registry, name)) {
+            // Running or pausing a retired schedule must not depend on other queues.
+            Err(_) if here.is_some() => Ok(here),
+            found => Ok(found?.pop().map(|(queue, found)| (queue.name, found)).or(here)),
+        }
     }
 
     /// The schedules with this name in the other queues that this user may read, unless they are retired.

@@ -414,3 +414,19 @@ fn an_unconfirmed_change_is_made_in_any_queue_and_has_an_unknown_outcome() -> Ta
     }
     Ok(())
 }
+
+#[test]
+fn a_retired_schedule_can_be_paused_while_another_queue_is_unreadable() -> TaskResult {
+    let server = Server::start();
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
+    client.set_schedule(note().queue("mail"), "", rarely("other"))?;
+    server.command(&["SET", "shop:mail:schedules:shop", "of another type"]);
+    for field in ["timing:old", "message:old", "done:old", "retired:old"] {
+        server.command(&["HSET", "shop:queue:schedules:shop", field, "1"]);
+    }
+
+    client.pause_schedule("old")?;
+    assert!(info(&client, "old").paused);
+    assert!(client.schedule("other").is_err());
+    Ok(())
+}
