@@ -53,6 +53,7 @@ impl Client {
     /// Removes a [stored schedule](Self::set_schedule), in whichever queue it is. Returns whether there was one.
     ///
     /// Once this has returned, no further occurrence is dispatched. Tasks that are in the queue already still run.
+    /// It does not search queues that the ACL denies to this user.
     ///
     /// # Errors
     ///
