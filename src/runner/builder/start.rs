@@ -26,6 +26,7 @@ use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::StopSignal;
 use crate::runner::worker::holding::pool::Pool;
 use crate::runner::worker::instance::health::HealthState;
+use crate::runner::worker::instance::poll_permit::PollPermit;
 use crate::runner::worker::instance::queue::QueueState;
 use crate::runner::worker::instance::{Instance, QueueSchedules, TaskCounters};
 use crate::runner::worker::intake::state::IdleFetchers;
@@ -235,6 +236,7 @@ impl SharedParts {
             elector,
             host,
             timing_reporter: SharedReporter::new(&id),
+            poll_permit: PollPermit::new(),
             id,
             stopping: Arc::default(),
             interrupting,

@@ -234,11 +234,17 @@ impl TaskRunner {
         };
         let withdraw =
             |(store, _): &QueueSchedules| store.session(&mut connect()).schedules().withdraw(&instance.id);
+        let remove_record = || {
+            let mut connection = connect();
+            // A poll that hangs must leave time for the remaining calls.
+            instance.poll_permit.revoke(connection.remaining() / 4);
+            instance.store.session(&mut connection).instances().remove(&instance.id, &instance.host)
+        };
         // All of them are tried, even if the first one fails.
         let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 5] = [
             &leave_queues,
             &|| upkeep::report_timings(instance, &mut connect()),
-            &|| instance.store.session(&mut connect()).instances().remove(&instance.id, &instance.host),
+            &remove_record,
             &|| Result::from_iter(instance.call_each(&instance.schedules, &withdraw)),
             &|| {
                 // A few runs missing from a chart do not make the stop a failure.

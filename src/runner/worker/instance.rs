@@ -3,6 +3,7 @@
 //! It imports only that state from the parts, and none of their threads' code.
 
 pub(crate) mod health;
+pub(crate) mod poll_permit;
 pub(crate) mod queue;
 pub(super) mod settler_load;
 
@@ -11,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use self::health::HealthState;
+use self::poll_permit::PollPermit;
 use self::queue::QueueState;
 use super::holding::pool::Pool;
 use super::intake::state::IdleFetchers;
@@ -63,6 +65,7 @@ pub(crate) struct Instance {
     pub(crate) pool: Pool,
     pub(crate) suspects: RunningSuspects,
     pub(crate) timing_reporter: SharedReporter,
+    pub(crate) poll_permit: PollPermit,
     pub(crate) counters: TaskCounters,
     pub(crate) health: HealthState,
 }

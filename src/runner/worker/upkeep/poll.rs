@@ -57,7 +57,9 @@ impl PollState {
         // Only the leader runs periodic tasks, and only some of its polls wake the chore that checks their schedules.
         let with_schedules =
             is_leader && self.schedules_checked_at.is_none_or(|at| at + SCHEDULES_PAUSE <= now);
-        let reply = match send_poll(instance, connection, is_leader, with_schedules) {
+        let sent = instance.poll_permit.with(|| send_poll(instance, connection, is_leader, with_schedules));
+        let Some(result) = sent else { return Ok(now + CHECK_ROLE_EVERY) };
+        let reply = match result {
             Ok(reply) => reply,
             Err(error) => {
                 // Without a reply it is unknown which chores have work, so each has to check for itself.
