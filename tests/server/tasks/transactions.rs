@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use harness::warnings::warnings;
-use harness::{Proxy, in_own_process};
+use harness::{Proxy, in_own_process, in_own_process_within};
 use serde_json::value::RawValue;
 use taskrunner::election::{Elector, MemoryStore};
 use taskrunner::runner::{Task, TestClient};
@@ -198,7 +198,7 @@ fn a_large_task_whose_reply_is_lost_is_not_called_too_large() -> TaskResult {
 #[test]
 #[ignore = "slow"]
 fn a_relay_gets_past_a_row_that_is_too_large_and_sends_it_once_it_fits() {
-    in_own_process(|| {
+    in_own_process_within(16 * CAP, || {
         let warnings = warnings();
         for setting in SIZE_LIMITS {
             let server = Server::with(&[&format!("--{setting}"), "1mb"]);
@@ -211,6 +211,9 @@ fn a_relay_gets_past_a_row_that_is_too_large_and_sends_it_once_it_fits() {
             (texts[1], texts[2999]) = (text(setting, &"x".repeat(1_100_000)), text("last", "small"));
             let table = Arc::new(Mutex::new(Vec::from_iter(texts.into_iter().enumerate())));
             let rows = || table.lock().expect("no panic with it").len();
+            // Each pass parses the large row, and the pause between its attempts grows to a minute.
+            let wait_for_rows =
+                |count: usize| eventually(4 * CAP, || (rows() == count).then_some(()).ok_or(count));
             let connections = || {
                 let info = server.command(&["INFO", "stats"]);
                 let count =
@@ -219,11 +222,11 @@ fn a_relay_gets_past_a_row_that_is_too_large_and_sends_it_once_it_fits() {
             };
             let before = connections();
             let _relay = start_relay(&client, &table);
-            wait_until(|| rows() == 2999);
+            wait_for_rows(2999);
             assert!(connections() - before < 25, "the row was sent in every pass");
             assert_eq!(payloads(&client, TaskState::Waiting), ["\"small\""]);
             server.command(&["CONFIG", "SET", setting, "512mb"]);
-            wait_until(|| rows() == 2998);
+            wait_for_rows(2998);
             assert_eq!(server.command(&["XLEN", "g:queue"]).int(), 2);
         }
         let warnings = warnings.lock().expect("no panic").clone();

@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
-use harness::electors::key_of;
+use harness::electors::{key_of, term_of};
 use harness::go::GoInstance;
 use harness::{CAP, Reply, Server, wait_until};
 use taskrunner::runner::{Client, Error, Missed, Queue, Schedule, Task, TaskResult, TaskRunner};
@@ -36,8 +36,9 @@ fn they_wait_while_the_release_leads() -> TaskResult {
         // The backlog has a periodic task, so the release looks at the schedules.
         wait_for_backlog(&mut fleet);
     })?;
-    let _successor = rollback.runner()?;
+    // The release stops first, since it could lose its short lease while it still fetches.
     fleet.stop_oldest();
+    let _successor = rollback.runner()?;
     rollback.check(&waited);
     Ok(())
 }
@@ -95,6 +96,7 @@ impl Rollback {
 
     /// Sets more schedules, and lets several due times pass. Returns that time.
     fn miss_some(&self, meanwhile: impl FnOnce()) -> Result<Range<u64>, Error> {
+        self.backdate_ended_terms();
         for queue in LATE_QUEUES {
             self.set_schedules(queue)?;
         }
@@ -104,6 +106,18 @@ impl Rollback {
         // The release serves this queue, and must leave the next leader's tasks in it.
         self.client.inspector().pause(LATE_QUEUES[0])?;
         Ok(from..now())
+    }
+
+    /// Makes the rollback 20 s longer. A successor that stalls could take a shorter one for a handover.
+    fn backdate_ended_terms(&self) {
+        let script = "for _, field in ipairs(redis.call('HKEYS', KEYS[1])) do
+                local token, since, ended, rest = string.match(redis.call('HGET', KEYS[1], field), '^(%d+) (%d+) (%d+) (.*)')
+                if token and string.find(field, '^term:') then
+                    redis.call('HSET', KEYS[1], field, string.format('%s %.0f %.0f %s', token, since - 20e6, ended - 20e6, rest))
+                end
+            end";
+        let reply = self.server.command(&["EVAL", script, "1", &term_of(&key_of(GROUP))]);
+        assert!(!matches!(reply, Reply::Error(_)), "{reply:?}");
     }
 
     /// Makes the empty queue look unused for years, and waits until the leader has forgotten one like it without schedules.
