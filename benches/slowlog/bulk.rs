@@ -155,7 +155,7 @@ fn fill(trial: &mut Trial, backlog: &str, count: usize) -> Option<String> {
         }
         "waiting in the old stream" => trial.fill("migrated", count, 0),
         "coalescing" => {
-            assert!(job.coalesce_by(key).dispatch_many(&client, payloads).iter().all(Result::is_ok))
+            assert!(job.coalesce_by(key).dispatch_many(&client, payloads).iter().all(Result::is_ok));
         }
         "failing and due" => {
             trial.fill("failing", count, 0);
