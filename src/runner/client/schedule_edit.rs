@@ -24,6 +24,12 @@ impl Client {
         }
     }
 
+    /// Fails as [`set_schedule`](Self::set_schedule) does if a runner declares this name.
+    pub(crate) fn check_schedule_undeclared(&self, name: &str) -> Result<(), Error> {
+        let Some((client, _)) = self.find_schedule(name)? else { return Ok(()) };
+        client.with_session(|session| session.schedules().check_undeclared("set", name))
+    }
+
     /// Like [`schedules_after`](Self::schedules_after), but includes the schedule with this name.
     pub(crate) fn schedules_from(&self, name: &str, limit: usize) -> Result<Vec<ScheduleInfo>, Error> {
         let mut page = self.schedules_after(name, limit)?;

@@ -13,9 +13,9 @@ pub(super) const NOTES: &str = "\
 Examples:
   taskrunner queue schedules --group shop
   taskrunner queue schedules run nightly --group shop
-  taskrunner queue schedules set report-42 --group shop --task report \\
-      --payload 42 --cron '0 8 * * *' --zone Asia/Tokyo
-  taskrunner queue schedules remove report-42 --group shop
+  taskrunner queue schedules set report:acme --group shop --task report \\
+      --payload '\"acme\"' --cron '0 8 * * *' --zone Asia/Tokyo
+  taskrunner queue schedules remove report:acme --group shop
 
 A manual run does not change the next scheduled time. A resumed schedule does
 not catch up on the runs it missed while paused.
@@ -23,8 +23,8 @@ not catch up on the runs it missed while paused.
 `set` stores a schedule in Redis until it is removed. A new one needs --task,
 and --cron or --every. Its task is not unique, since this command does not know
 a task's options. An existing one keeps all that you leave out, including its
-queue, zone and uniqueness. Schedules that instances declare cannot be set or
-removed.
+queue, zone and uniqueness. However, --every discards the zone. Schedules that
+instances declare cannot be set or removed.
 
 Exit status:
   0  success
@@ -117,6 +117,9 @@ impl ScheduleOptions {
         }
         if (self.all || self.yes) && self.action != Some(ScheduleAction::Remove) {
             return Err(usage("--all and --yes are only for `remove`"));
+        }
+        if self.limit == Some(0) {
+            return Err(usage("--limit must be at least 1"));
         }
         if self.all && !self.yes {
             return Err(usage(

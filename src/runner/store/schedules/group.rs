@@ -95,7 +95,8 @@ impl ScheduleStore<'_> {
         self.session.check_memory().map_err(|error| Error::call(format!("set the schedule {name:?}"), error))
     }
 
-    fn check_undeclared(&mut self, verb: &str, name: &str) -> Result<(), Error> {
+    /// Fails if a runner declares this name in this queue.
+    pub(crate) fn check_undeclared(&mut self, verb: &str, name: &str) -> Result<(), Error> {
         if self.read(&[name])?.iter().any(ScheduleRecord::is_declared) {
             return Err(name_is_declared(verb, name, self.session.store));
         }

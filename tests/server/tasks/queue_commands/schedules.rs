@@ -1,8 +1,8 @@
-//! Setting, listing and removing stored schedules. No instance runs, so none of them adds a task by itself.
+//! Setting, listing and removing stored schedules.
 
-use harness::CAP;
+use harness::{CAP, eventually};
 use serde_json::json;
-use taskrunner::runner::{Client, Missed, Schedule, Task};
+use taskrunner::runner::{Client, Context, Missed, Schedule, Task};
 
 use super::{HOUR, Shop, assert_has, column};
 
@@ -49,6 +49,30 @@ fn set_keeps_what_a_program_has_stored() {
 }
 
 #[test]
+fn set_refuses_a_declared_name_before_it_asks_for_options() {
+    let shop = Shop::new();
+    let report = Task::<String>::new("report").queue("urgent");
+    let _runner = shop
+        .instance()
+        .task(&report, |_: &Context, _: String| Ok::<(), String>(()))
+        .periodic(&report, "sales", Schedule::every(HOUR).name("nightly"))
+        .start()
+        .expect("it starts");
+    let client = client(&shop);
+    eventually(CAP, || match client.schedule("nightly") {
+        Ok(Some(_)) => Ok(()),
+        other => Err(other),
+    });
+
+    for options in ["--every 1h", "--payload 7 --queue urgent"] {
+        assert_has(
+            &shop.run(&format!("schedules set nightly {options}")).exits(1).1,
+            &["a runner declares it"],
+        );
+    }
+}
+
+#[test]
 fn bad_options_store_nothing() {
     let shop = Shop::new();
     for (options, reason) in [
@@ -57,6 +81,7 @@ fn bad_options_store_nothing() {
         ("set ada --task report --cron '0 25 * * *'", "not a cron expression"),
         ("set ada --task report --cron @daily --zone Mars", "no time zone"),
         ("set ada --task report --every 1h --payload ada", "invalid JSON"),
+        ("--limit 0", "at least 1"),
         ("pause ada --every 1h", "only for `set`"),
         ("pause --all --yes", "only for `remove`"),
     ] {

@@ -34,6 +34,11 @@ pub(super) fn run(
     }
 
     let old = client.schedule(name).map_err(read_error)?.filter(|old| old.stored);
+    if old.is_none() {
+        // This comes before asking for missing options, which would not help.
+        client.check_schedule_undeclared(name).map_err(write_error)?;
+    }
+
     let missed = definition.missed.map(Missed::from).or(old.as_ref().map(|old| old.missed));
     let schedule = timing(definition, old.as_ref(), console)?.name(name).missed(missed.unwrap_or_default());
     if old.is_none() {
