@@ -112,6 +112,7 @@ impl ClientBuilder {
 
     /// Makes dispatching durable: it returns `Ok` only once this many replicas have the task. This covers single, bulk and
     /// delayed dispatch, and setting or removing a [stored schedule](Client::set_schedule). It needs the `WAIT` command.
+    /// On a cluster, moving a schedule waits only for its new queue, and a repeated removal only for the client's queue.
     ///
     /// If too few replicas confirm the task within most of the [call limit](Self::call_limit), the error is
     /// [`Unknown`](ErrorKind::Unknown): the task will run unless a failover loses it. Any replica may be promoted, so only

@@ -26,7 +26,8 @@ impl ScheduleStore<'_> {
         // The old one goes first, so that no occurrence is dispatched in two queues.
         for (queue, _) in &elsewhere {
             self.check_settable(name)?;
-            self.session.for_queue(queue).schedules().remove_stored(&[name], replicas)?;
+            // A wait that failed here would leave the schedule in neither queue.
+            self.session.for_queue(queue).schedules().remove_stored(&[name], 0)?;
         }
         self.write_stored(schedule, replicas)
     }

@@ -30,8 +30,11 @@ end
 if is_paused then score = PAUSED_SCORE end
 
 local has_changed = restarts or missed ~= old_missed or message ~= old_message or not version
--- WAIT covers an earlier attempt only if this connection has written since.
-if not is_awaited and not has_changed and score == old_score and is_listed and is_marked then return 1 end
+if not has_changed and score == old_score and is_listed and is_marked then
+  -- WAIT covers an earlier attempt only if this connection has written since.
+  if is_awaited then check_access(schedules, 'HDEL', 'HSET') end
+  return 1
+end
 
 local earliest = read_score(redis.call('ZRANGE', due_index, 0, 0, 'WITHSCORES')[2] or 'inf')
 check_memory(due_index)

@@ -404,6 +404,7 @@ fn an_unconfirmed_change_is_made_in_any_queue_and_has_an_unknown_outcome() -> Ta
     server.command(&["ACL", "SETUSER", "default", "-wait"]);
     let client = Client::builder(server.url(), "shop").wait_for_replicas(1).call_limit(CAP).connect()?;
     for task in [note(), note().queue("reports")] {
+        client.set_schedule(note().queue("old"), "ada", rarely("ada")).expect_err("no replica has it");
         let error = client.set_schedule(task, "ada", rarely("ada")).expect_err("no replica has it");
         assert_eq!(error.kind(), ErrorKind::Unknown);
         assert!(info(&client, "ada").stored);
