@@ -82,7 +82,11 @@ impl Client {
         loop {
             let page =
                 self.with_session(|session| session.schedules().read_stored_after(&after, REMOVAL_STEP))?;
-            let Some(last) = page.last() else { return Ok(removed) };
+            let Some(last) = page.last() else {
+                // No schedule has this name. The call clears a marker that has outlived its schedules.
+                self.with_session(|session| session.schedules().remove_stored(&[""], 0))?;
+                return Ok(removed);
+            };
             after.clone_from(&last.name);
 
             let names = Vec::from_iter(page.iter().map(|schedule| schedule.name.as_str()));

@@ -50,7 +50,7 @@ fn list(target: &Target<'_>, options: &ScheduleOptions, console: &Console) -> Re
 
     let has_more = loop {
         // The pages grow, since each one scans all declared schedules.
-        let wanted = FIRST_PAGE.max(4 * listed).min(limit - listed);
+        let wanted = (4 * listed).clamp(FIRST_PAGE, 10 * FIRST_PAGE).min(limit - listed);
         // One more shows whether the list goes on.
         let mut page = target.client.schedules_after(&after, wanted + 1).map_err(read_error)?;
         let has_more = page.len() > wanted;

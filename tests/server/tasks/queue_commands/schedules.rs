@@ -16,6 +16,7 @@ fn a_schedule_is_set_changed_and_removed() {
     let said = shop.text("schedules set ada --task report --payload 7 --every 90m");
     assert_has(&said, &["ada is set", "every 90m"]);
     shop.text("schedules set ada --payload 8");
+    assert_has(&shop.run("schedules set ada --zone Asia/Tokyo").exits(2).1, &["no time zone"]);
     let found = shop.json("schedules").remove(0);
     assert_eq!(
         json!([found["task"], found["payload"], found["timing"], found["stored"]]),
@@ -70,6 +71,18 @@ fn set_refuses_a_declared_name_before_it_asks_for_options() {
             &["a runner declares it"],
         );
     }
+}
+
+#[test]
+fn removing_all_clears_a_marker_that_has_outlived_its_schedules() {
+    let shop = Shop::new();
+    shop.text("schedules set ada --task report --every 1h");
+    for kind in ["schedules", "due", "names"] {
+        shop.0.command(&["DEL", &format!("shop:queue:stored-{kind}:shop")]);
+    }
+
+    shop.text("schedules remove --all --yes");
+    assert_eq!(shop.0.command(&["EXISTS", "shop:queue:schedules:shop"]).int(), 0);
 }
 
 #[test]
