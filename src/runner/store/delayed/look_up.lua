@@ -10,13 +10,13 @@ local set, count = KEYS[1], math.floor(#ARGV / 2)
 if redis.acl_check_cmd and not redis.acl_check_cmd('ZCOUNT', set, '0', '0') then return {count, {}} end
 
 local found, bytes_left = {}, 524288
-for i = 1, count do
-  local id, score = ARGV[2 * i - 1], ARGV[2 * i]
+for i = 1, #ARGV, 2 do
+  local id, score = ARGV[i], ARGV[i + 1]
   local prefix = '{"id":"' .. id .. '"'
   local rank, probed = seek(set, score, prefix)
   local member = redis.call('ZRANGE', set, rank, rank)[1] or ''
   if string.sub(member, 1, #prefix) == prefix then found[#found + 1] = {id, member} end
   bytes_left = bytes_left - probed - #member
-  if bytes_left <= 0 then return {i, found} end
+  if bytes_left <= 0 then return {math.ceil(i / 2), found} end
 end
 return {count, found}

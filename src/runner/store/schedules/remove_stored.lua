@@ -5,12 +5,13 @@
 --#include "../includes/access.lua"
 
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
+local is_awaited = ARGV[1] == '1'
 local KINDS = {'timing', 'missed', 'message', 'done', 'declared', 'last', 'paused'}
 
 check_access(due_index, 'ZREM')
 check_access(names, 'ZRANGE')
 -- WAIT covers an earlier attempt only if this connection has written since.
-if ARGV[1] == '1' then check_access(schedules, 'HDEL', 'HSET') end
+if is_awaited then check_access(schedules, 'HDEL', 'HSET') end
 
 local removed = 0
 for i = 2, #ARGV do
