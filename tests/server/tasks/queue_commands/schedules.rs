@@ -62,7 +62,7 @@ fn set_refuses_a_declared_name_before_it_asks_for_options() {
     let client = client(&shop);
     eventually(CAP, || match client.schedule("nightly") {
         Ok(Some(_)) => Ok(()),
-        other => Err(other),
+        other => Err(format!("{other:?}")),
     });
 
     for options in ["--every 1h", "--payload 7 --queue urgent"] {
