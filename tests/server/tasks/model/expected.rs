@@ -172,6 +172,11 @@ impl ModelTask {
         self.waits() && (self.met_pause || !Version::Old.runs(self.job.kind))
     }
 
+    /// An old instance cannot read such a task, and leaves it among the failing ones until its next offer.
+    pub(super) fn may_be_unreadable(&self) -> bool {
+        self.job.kind == Kind::Changed && self.is_passed_on()
+    }
+
     /// Whether an instance has it, or had it when it was killed.
     fn is_fetched(&self) -> bool {
         matches!(self.state, State::Running | State::Orphaned)

@@ -44,8 +44,16 @@ impl<'a> Group<'a> {
     }
 
     pub(super) fn perform(&mut self, operation: &Operation) {
+        let unreadable = self.model.tasks.iter().filter(|task| task.may_be_unreadable()).count() as u64;
         let expected = self.model.apply(operation);
-        assert_eq!(self.execute(operation, &expected).expect("the server answers"), expected);
+        let outcome = self.execute(operation, &expected).expect("the server answers");
+        match (operation, outcome, expected) {
+            (Operation::RetryNow(Kind::Changed), Outcome::Count(count), Outcome::Count(failed)) => assert!(
+                (failed..=failed + unreadable).contains(&count),
+                "retried {count} tasks, of {failed} failed and {unreadable} unreadable ones"
+            ),
+            (_, outcome, expected) => assert_eq!(outcome, expected),
+        }
     }
 
     fn execute(&mut self, operation: &Operation, expected: &Outcome) -> Result<Outcome, Error> {
@@ -274,9 +282,7 @@ impl<'a> Group<'a> {
             .into_iter()
             .map(|one| (self.number(one.payload), one.attempts))
             .collect();
-        failing.retain(|(task, _)| {
-            !(self.model.tasks[*task].job.kind == Kind::Changed && self.model.tasks[*task].is_passed_on())
-        });
+        failing.retain(|(task, _)| !self.model.tasks[*task].may_be_unreadable());
         failing.sort_unstable();
         let dead = client.dead_letters(&DeadLetterFilter::all(), u32::MAX)?.into_iter();
         let mut dead: Vec<_> =
