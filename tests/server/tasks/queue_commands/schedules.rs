@@ -93,6 +93,7 @@ fn bad_options_store_nothing() {
         ("set ada --task report", "--cron or --every"),
         ("set ada --task report --cron '0 25 * * *'", "not a cron expression"),
         ("set ada --task report --cron @daily --zone Mars", "no time zone"),
+        ("set ada --task report --cron ' @every 1h' --zone Asia/Tokyo", "no time zone"),
         ("set ada --task report --every 1h --payload ada", "invalid JSON"),
         ("--limit 0", "at least 1"),
         ("pause ada --every 1h", "only for `set`"),

@@ -75,7 +75,7 @@ fn timing(
         (None, Some(expression)) if is_secret(expression) => {
             return Err(usage("--cron: not a cron expression"));
         }
-        (None, Some(expression)) if definition.zone.is_some() && expression.starts_with("@every ") => {
+        (None, Some(expression)) if definition.zone.is_some() && expression.contains("@every") => {
             return Err(usage("--zone: an interval has no time zone; give a cron expression with --cron"));
         }
         (None, Some(expression)) => Schedule::cron(expression, zone),
