@@ -88,6 +88,18 @@ fn a_stored_and_a_retired_schedule_of_one_name_share_their_progress() {
 
 #[test]
 #[ignore = "needs a server"]
+fn forgetting_a_group_fails_if_a_schedule_was_stored_after_its_check() {
+    let server = Server::start();
+    Leader::new(&server).with(|term| {
+        set(term, "name", UNIQUE);
+        let error = term.session.inspection().forget_group().expect_err("it has a schedule");
+        assert!(error.to_string().contains("still has stored schedules"), "{error}");
+        assert_eq!(server.command(&["HEXISTS", &term.store().keys.schedules(), "stored"]).int(), 1);
+    });
+}
+
+#[test]
+#[ignore = "needs a server"]
 fn a_read_is_bounded_in_bytes_and_a_listing_goes_on() {
     let server = Server::start();
     Leader::new(&server).with(|term| {
