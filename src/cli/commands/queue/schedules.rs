@@ -29,8 +29,7 @@ pub(super) fn run(options: &ScheduleOptions, console: &Console) -> Result<(), Cl
         return list(&target, options, console);
     };
 
-    // A stored schedule is found in any queue of the group.
-    let owner = || target.client.for_schedule(name).map_err(read_error);
+    let owner = || owner(&target, name, options);
     let done = match action {
         ScheduleAction::Run => run_now(&owner()?, name, format).map_err(write_error)?,
         ScheduleAction::Pause => set_paused(&owner()?, name, true, format).map_err(write_error)?,
@@ -39,6 +38,22 @@ pub(super) fn run(options: &ScheduleOptions, console: &Console) -> Result<(), Cl
         ScheduleAction::Remove => remove(&owner()?, name, format)?,
     };
     console.print([done])
+}
+
+/// The client of this schedule's queue. A stored schedule can be in any queue of the group, unless the options name one.
+fn owner(target: &Target<'_>, name: &str, options: &ScheduleOptions) -> Result<Client, CliError> {
+    let client = target.client.for_schedule(name).map_err(read_error)?;
+    let queue = client.queue_name();
+    if !options.target.names_queue() || queue == target.queue() {
+        return Ok(client);
+    }
+
+    let advice = match options.action {
+        // A move would lose its pause and its progress.
+        Some(ScheduleAction::Set) => "to move it, remove it first",
+        _ => "name that queue, or none",
+    };
+    Err(CliError::Runtime(format!("schedule {name:?} is in queue {queue:?}; {advice}")))
 }
 
 fn list(target: &Target<'_>, options: &ScheduleOptions, console: &Console) -> Result<(), CliError> {

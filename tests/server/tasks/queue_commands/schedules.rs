@@ -50,6 +50,17 @@ fn set_keeps_what_a_program_has_stored() {
 }
 
 #[test]
+fn an_action_that_names_a_queue_touches_no_other() {
+    let shop = Shop::new();
+    shop.text("schedules set ada --task report --every 1h --queue urgent");
+    for action in ["run", "pause", "resume", "remove"] {
+        let refusal = shop.run(&format!("schedules {action} ada --queue queue")).exits(1).1;
+        assert_has(&refusal, &["is in queue \"urgent\""]);
+        shop.text(&format!("schedules {action} ada --queue urgent"));
+    }
+}
+
+#[test]
 fn set_refuses_a_declared_name_before_it_asks_for_options() {
     let shop = Shop::new();
     let report = Task::<String>::new("report").queue("urgent");

@@ -24,15 +24,8 @@ pub(super) fn run(
     let payload = definition.payload.as_deref().map(parse_argument).transpose()?;
     target.refuse_dead_letter_stream()?;
 
-    let client = target.client.for_schedule(name).map_err(read_error)?;
+    let client = super::owner(target, name, options)?;
     let queue = client.queue_name();
-    // A move would lose its pause and its progress.
-    if options.target.names_queue() && queue != target.queue() {
-        return Err(CliError::Runtime(format!(
-            "schedule {name:?} is in queue {queue:?}; to move it, remove it first"
-        )));
-    }
-
     let old = client.schedule(name).map_err(read_error)?.filter(|old| old.stored);
     if old.is_none() {
         // This comes before asking for missing options, which would not help.
