@@ -16,6 +16,8 @@ use crate::schedule::{Missed, ScheduleTiming};
 pub(crate) const AWAITS_TERMS_FOR: u64 = 5000;
 /// How many tasks a look adds for one schedule.
 const MAX_TASKS: usize = 100;
+/// After planning this many tasks, the planner leaves further stored schedules for their next read.
+const MAX_STORED_TASKS: usize = 2000;
 
 /// What the leader knows about missed occurrences during its term.
 #[derive(Debug, Default)]
@@ -108,7 +110,12 @@ impl SchedulePlanner {
     ) -> Result<NextLooks<'a>, ChoreError> {
         let mut looks = Vec::new();
         let mut steps = Vec::new();
+        let mut tasks = 0;
         for schedule in schedules {
+            // The rest stay due, so a long catch-up takes turns with the other chores.
+            if schedule.is_stored && tasks >= MAX_STORED_TASKS {
+                break;
+            }
             if schedule.is_paused || schedule.is_retired {
                 self.catching_up.remove(&identity(schedule));
                 looks.push((schedule, NextLook::Suspended));
@@ -117,6 +124,7 @@ impl SchedulePlanner {
             match self.plan(schedule, leads_since, now) {
                 // A stored schedule needs its next score even if nothing is due.
                 Ok(planned) if schedule.is_stored || planned.step.done_until != schedule.done_until => {
+                    tasks += planned.step.due.len();
                     steps.push(planned);
                 }
                 Ok(planned) => looks.push((schedule, self.finish(&planned, now))),

@@ -88,6 +88,28 @@ fn a_stored_and_a_retired_schedule_of_one_name_share_their_progress() {
 
 #[test]
 #[ignore = "needs a server"]
+fn a_long_catch_up_takes_several_reads_and_loses_nothing() {
+    let server = Server::start();
+    Leader::new(&server).holds(&server).with(|term| {
+        let hash = term.store().keys.stored_schedules();
+        for name in 0..25 {
+            set(term, &name.to_string(), r#"{"task_name":"plain","payload":1}"#);
+            server.command(&["HSET", &hash, &format!("done:{name}"), "0", &format!("missed:{name}"), "all"]);
+        }
+        // Each has missed 100 occurrences.
+        for expected in [2000, 2500] {
+            let schedules = read(term);
+            PeriodicScheduler::default()
+                .planner
+                .run_schedules(term, &schedules, 0, 1_000_000)
+                .expect("it leads");
+            assert_eq!(server.command(&["XLEN", STREAM]).int(), expected);
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs a server"]
 fn forgetting_a_group_fails_if_a_schedule_was_stored_after_its_check() {
     let server = Server::start();
     Leader::new(&server).with(|term| {
