@@ -306,7 +306,7 @@ impl SchedulePlanner {
     fn log_overridden(&mut self, term: &LeaderTerm<'_>, name: &str) {
         if self.overridden.insert(name.to_owned()) {
             log::warn!(
-                "group {:?}: the stored schedule {name:?} adds no task while a runner declares that name; remove or rename one of them",
+                "group {:?}: the stored schedule {name:?} adds no task while a runner declares that name, not even for earlier occurrences; remove or rename one of them",
                 term.store().keys.group
             );
         }

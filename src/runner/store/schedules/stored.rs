@@ -159,7 +159,8 @@ impl ScheduleStore<'_> {
 /// The error for a client that tries to `verb` a declared schedule.
 pub(super) fn name_is_declared(verb: &str, name: &str, queue: &QueueStore) -> Error {
     Error::options(format!(
-        "could not {verb} the schedule {name:?}: a runner declares it in queue {:?}; change that runner's periodic() and deploy it",
+        "could not {verb} the schedule {name:?}: a runner declares it in queue {:?}, or did when the group last ran; \
+         the name is free once the group runs without that periodic()",
         queue.name
     ))
 }
