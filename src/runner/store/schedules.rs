@@ -42,7 +42,7 @@ const MAX_FIELDS: usize = 900;
 const MAX_READS: usize = 10;
 const MAX_READ_BYTES: usize = 1 << 20;
 /// How many schedules one script advances or removes, and how many tasks it adds.
-pub(crate) const SCHEDULES_PER_CALL: usize = 250;
+pub(crate) const SCHEDULES_PER_CALL: usize = 125;
 
 /// What a hash has under a schedule's name.
 #[derive(Clone, Copy, PartialEq)]

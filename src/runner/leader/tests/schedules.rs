@@ -340,11 +340,11 @@ fn schedules_that_are_due_together_share_round_trips_within_a_budget() {
     // The connection's handshake is not counted.
     run_at(&mut leader, &store_schedules(&server, [plain_message(0)]), 10_000);
 
-    // The messages, the occurrences of each, and the scripts for them. A script adds 250 tasks or 256 KiB.
+    // The messages, the occurrences of each, and the scripts for them. A script adds 125 tasks or 256 KiB.
     let cases = [
-        (vec![plain_message(0); 1000], 1, 4),
-        (Vec::from_iter((0..500).flat_map(|key| [plain_message(0), unique_message(key, 60)])), 1, 4),
-        (vec![plain_message(0); 100], 5, 2),
+        (vec![plain_message(0); 1000], 1, 8),
+        (Vec::from_iter((0..500).flat_map(|key| [plain_message(0), unique_message(key, 60)])), 1, 8),
+        (vec![plain_message(0); 100], 5, 4),
         (vec![plain_message(60_000); 12], 1, 3),
     ];
     for (messages, occurrences, expected) in cases {
