@@ -13,10 +13,9 @@ use redis::{Cmd, FromRedisValue, Value};
 use super::Session;
 use super::keys::{QueueKeys, beside};
 use super::queue::QueueStore;
-use super::reply::{decode, text};
+use super::reply::decode;
 use super::script::{FenceCheck, Script};
 use crate::base::Instant;
-use crate::election::store::handover::LedPeriod;
 use crate::election::{Group, InstanceId, Leadership};
 use crate::runner::error::{Error, ErrorKind};
 
@@ -37,8 +36,8 @@ impl From<Error> for ChoreError {
 /// Lets the leader write to one queue, for as long as its term lasts.
 pub(crate) struct ChoreFence<'a> {
     keys: &'a QueueKeys,
-    leadership: &'a Leadership,
-    group: &'a Group,
+    pub(super) leadership: &'a Leadership,
+    pub(super) group: &'a Group,
     pub(super) id: &'a InstanceId,
     pub(crate) token: String,
     /// After the fence has refused the term for the first time: when the term would have ended without another renewal.
@@ -76,24 +75,6 @@ impl<'a> ChoreFence<'a> {
     /// How long the term lasts without another renewal. Zero if it has ended.
     pub(crate) fn remaining(&self) -> Duration {
         self.leadership.remaining()
-    }
-
-    /// Reads when the group has had a working leader, up to this term. See [`LedPeriod::up_to`].
-    /// An earlier term is left out unless `counts` accepts its token.
-    pub(crate) fn led_periods(
-        &self,
-        session: &mut Session<'_>,
-        standby_since: u64,
-        counts: impl Fn(&str) -> bool,
-    ) -> Result<Vec<LedPeriod>, Error> {
-        let key = self.group.term();
-        let values: Vec<Value> = session
-            .query(key, redis::cmd("HMGET").arg(key).arg(LedPeriod::fields()))
-            .map_err(|error| Error::call(format!("read the earlier terms in {key:?}"), error))?;
-        let terms = values.iter().filter_map(text).filter(|term| {
-            term.split_once(' ').is_some_and(|(token, _)| token == self.token || counts(token))
-        });
-        Ok(LedPeriod::up_to(self.leadership.token(), standby_since, terms))
     }
 
     /// The time limit for a call that has no fence, and therefore has to end within the term.

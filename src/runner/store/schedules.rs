@@ -15,6 +15,7 @@ pub(super) mod declarations;
 mod group;
 pub(super) mod run;
 pub(super) mod stored;
+mod terms;
 
 use std::collections::{BTreeMap, HashSet};
 

@@ -86,15 +86,16 @@ impl SchedulePlanner {
             && let led_periods @ None = &mut self.led_periods[usize::from(first.is_stored)]
         {
             let started_at = now.saturating_sub(millis(term.chores.started_at.elapsed()));
-            *led_periods = match term.fence.led_periods(&mut term.session, started_at, was_run_by) {
-                Ok(periods) => Some(periods),
-                Err(error) if now < leads_since + AWAITS_TERMS_FOR => return Err(error.into()),
-                // On a cluster the terms can be on another node, which must not stop the schedules.
-                Err(error) => {
-                    term.chores.callbacks.report(error);
-                    Some(Vec::new())
-                }
-            };
+            *led_periods =
+                match term.session.schedules().led_periods(&term.fence, started_at, now, was_run_by) {
+                    Ok(periods) => Some(periods),
+                    Err(error) if now < leads_since + AWAITS_TERMS_FOR => return Err(error.into()),
+                    // On a cluster the terms can be on another node, which must not stop the schedules.
+                    Err(error) => {
+                        term.chores.callbacks.report(error);
+                        Some(Vec::new())
+                    }
+                };
         }
         self.ready_at.get_or_insert(now);
         self.run_schedules(term, schedules, leads_since, now)
@@ -313,12 +314,15 @@ impl SchedulePlanner {
     }
 
     /// Fails if the server is out of memory. The leader's scripts can write even then, and would add more and more tasks.
-    /// What falls due while the server is full counts as missed.
+    /// What falls due while the server is full counts as missed, for the next leader too.
     fn check_memory(&mut self, term: &mut LeaderTerm<'_>, schedule: &str, now: u64) -> Result<(), Error> {
         let Err(error) = term.session.check_memory() else { return Ok(()) };
         if error.is_out_of_memory() {
             self.leads_since = Some(now);
             self.led_periods.fill(Some(Vec::new()));
+            if let Err(error) = term.session.schedules().note_full(&term.fence, now) {
+                term.chores.report_unless_exiting(error);
+            }
         }
         Err(Error::call(format!("run the schedule {schedule:?}"), error))
     }

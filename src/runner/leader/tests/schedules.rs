@@ -497,6 +497,27 @@ fn a_leader_that_finds_the_server_full_inherits_no_occurrences() {
 
 #[test]
 #[ignore = "needs a server"]
+fn a_leader_inherits_no_occurrences_from_one_that_has_just_found_the_server_full() {
+    let mut succession = Succession::new("stopped", "once");
+    succession.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    succession.look().ok();
+    succession.server.command(&["CONFIG", "SET", "maxmemory", "0"]);
+    // The next leader knows only what is in Redis.
+    succession.scheduler.planner = Default::default();
+    assert_eq!(succession.dispatched(), [1]);
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_server_that_was_full_over_a_minute_ago_costs_no_occurrence() {
+    let mut succession = Succession::new("stopped", "skip");
+    let term = succession.leader.elector.identity().0.term();
+    succession.server.command(&["HSET", term, "full", &(succession.zero - 60_000).to_string()]);
+    assert_eq!(succession.dispatched(), [2, 3, 6]);
+}
+
+#[test]
+#[ignore = "needs a server"]
 fn a_unique_schedule_runs_only_its_first_inherited_occurrence() {
     for (policy, first) in [("once", 1000), ("skip", 2000)] {
         let mut succession = Succession::new("stopped", policy);
