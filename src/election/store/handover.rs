@@ -6,8 +6,8 @@ use super::record::ring_field;
 use crate::election::model::Reason;
 use crate::lua::constants::RING_SIZE;
 
-/// The longest handover, in ms. By default, a standby that gets no release notification tries within 6 s.
-const LONGEST_HANDOVER: u64 = 10_000;
+/// The longest handover, in ms. A notified standby needs a round trip or a head start. A longer gap is time without a leader.
+const LONGEST_HANDOVER: u64 = 1000;
 
 /// A time in which the group had a working leader or was in a handover. In Unix ms, by the clock of the lease's server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,6 +107,6 @@ mod tests {
     fn a_restart_a_pause_and_a_long_gap_are_no_handover() {
         assert_eq!(periods(19_001, &["8 7000 19000000 stopped b"]), [(7, 19_000), (20_000, OPEN)]);
         assert_eq!(periods(0, &["8 7000 19000000 stepped_down c"]), [(7, 19_000), (20_000, OPEN)]);
-        assert_eq!(periods(0, &["8 7000 9000000 stopped b"]), [(7, 9000), (20_000, OPEN)]);
+        assert_eq!(periods(0, &["8 7000 18999000 stopped b"]), [(7, 18_999), (20_000, OPEN)]);
     }
 }

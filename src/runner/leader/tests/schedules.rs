@@ -471,10 +471,16 @@ fn a_stored_schedule_inherits_occurrences_only_from_a_leader_that_ran_stored_one
 
 #[test]
 #[ignore = "needs a server"]
-fn a_standby_dispatches_what_was_due_in_the_handover() {
-    let mut succession = Succession::new("stopped", "skip");
-    succession.leader.chores.started_at = Instant::now().saturating_sub(CAP);
-    assert_eq!(succession.dispatched(), [2, 3, 4, 5, 6]);
+fn a_standby_dispatches_what_was_due_in_a_handover_but_not_in_a_longer_gap() {
+    let cases: [(_, &[u64]); 2] = [(4900, &[2, 3, 4, 5, 6]), (4100, &[2, 3, 4, 6])];
+    for (released_at, expected) in cases {
+        let mut succession = Succession::new("stopped", "skip");
+        succession.leader.chores.started_at = Instant::now().saturating_sub(CAP);
+        let [since, ended] = [1500, released_at].map(|ms| (succession.zero + ms) * 1000);
+        let term = succession.leader.elector.identity().0.term();
+        succession.server.command(&["HSET", term, "term:1", &format!("0 {since} {ended} stopped old")]);
+        assert_eq!(succession.dispatched(), expected);
+    }
 }
 
 #[test]
