@@ -4,7 +4,7 @@ use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::{fs, thread};
 
-use harness::{BULK_CAP, Proxy, Relay, command_proxy};
+use harness::{BULK_CAP, Proxy, Relay, command_proxy, rounds};
 use taskrunner::runner::{Retry, Task};
 
 use super::*;
@@ -28,11 +28,13 @@ fn a_stop_while_most_tasks_fail_for_good_repeats_none() {
             if number % 10 < 7 { Err(Retry::never("down").into()) } else { Ok(()) }
         };
 
+        // A long limit would let even a slow stop finish, but the default needs a machine that is otherwise idle.
+        let call_limit = rounds(Duration::from_secs(2), CAP);
         // The first instance stops in the middle of the backlog, and the second one at its end.
         for count in [tasks * 2 / 3, tasks] {
             let builder =
                 runner_at(&url_at(url, proxy.port())).queue(Queue::default().reclaim_delay(NO_RECLAIM));
-            let runner = builder.workers(50).task("job", work.clone()).start()?;
+            let runner = builder.call_limit(call_limit).workers(50).task("job", work.clone()).start()?;
             eventually(BULK_CAP, || (runs.len() >= count as usize).then_some(()).ok_or(runs.len()));
             runner.stop(BULK_CAP)?;
             assert_eq!(server.command(&["XLEN", "g:queue"]).int(), i64::from(tasks) - runs.len() as i64);
@@ -127,12 +129,14 @@ fn a_backlog_of_dead_letters_pauses_fetching_and_delays_no_acknowledgement() -> 
     let fixture = QueueFixture::new("backlog");
     let is_slow = Arc::new(AtomicBool::new(true));
     let calls = Arc::new(AtomicI64::new(0));
+    let (ran, runs) = unbounded::<()>();
     let proxy = slow_dead_letters(&fixture.server, {
         let (is_slow, calls) = (Arc::clone(&is_slow), Arc::clone(&calls));
         move || {
             calls.fetch_add(1, Ordering::SeqCst);
             if is_slow.load(Ordering::SeqCst) {
-                thread::sleep(Duration::from_millis(200));
+                // The workers get as far as they can, however slow the machine is.
+                while runs.recv_timeout(Duration::from_millis(200)).is_ok() {}
             }
         }
     });
@@ -142,7 +146,10 @@ fn a_backlog_of_dead_letters_pauses_fetching_and_delays_no_acknowledgement() -> 
     let runner = TaskRunner::builder(proxy.url(), fixture.group.as_str())
         .queue(fixture.queue())
         .call_limit(CAP)
-        .task("note", |_: &Context, _: u32| Err(Retry::never("down")))
+        .task("note", move |_: &Context, _: u32| {
+            ran.send(()).ok();
+            Err(Retry::never("down"))
+        })
         .task("good", move |_: &Context, _: u32| may_finish.recv_timeout(BULK_CAP))
         .start()?;
 

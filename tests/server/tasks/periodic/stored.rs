@@ -189,9 +189,11 @@ fn setting_it_again_restarts_it_after_a_lost_marker_or_a_clock_that_was_set_back
     let fixture = QueueFixture::new("repair");
     let client = fixture.client().connect()?;
     client.set_schedule(note(), "ada", often("ada"))?;
-    set_done(&fixture, "ada", SystemTime::now() + HOUR);
     fixture.server.command(&["DEL", &key(&fixture, "schedules")]);
+    client.set_schedule(note(), "ada", often("ada"))?;
+    assert_eq!(fixture.server.command(&["HEXISTS", &key(&fixture, "schedules"), "stored"]).int(), 1);
 
+    set_done(&fixture, "ada", SystemTime::now() + HOUR);
     client.set_schedule(note(), "ada", often("ada"))?;
     let (_runner, runs) = Runs::start(fixture.builder(), note());
     runs.until("ada");
@@ -386,12 +388,14 @@ fn a_change_and_its_repeat_wait_for_the_replicas() -> TaskResult {
     let client = Client::builder(url, "shop").wait_for_replicas(1).call_limit(CAP).connect()?;
     for is_set in [true, true, false, false] {
         let before = writes(&servers.master);
+        let waits = servers.master.admin().calls("wait");
         if is_set {
             client.set_schedule(note(), "ada", rarely("ada"))?;
         } else {
             client.remove_schedule("ada")?;
         }
         assert_ne!(writes(&servers.master), before, "WAIT needs a write to wait for");
+        assert!(servers.master.admin().calls("wait") > waits);
         let exists = servers.replica(0).command(&["EXISTS", "shop:queue:stored-schedules:shop"]).int();
         assert_eq!(exists, i64::from(is_set));
     }
