@@ -29,7 +29,7 @@ fn a_stop_while_most_tasks_fail_for_good_repeats_none() {
         };
 
         // A long limit would let even a slow stop finish, but the default needs a machine that is otherwise idle.
-        let call_limit = rounds(Duration::from_secs(2), CAP);
+        let call_limit = rounds(CALL_LIMIT, CAP);
         // The first instance stops in the middle of the backlog, and the second one at its end.
         for count in [tasks * 2 / 3, tasks] {
             let builder =

@@ -31,7 +31,7 @@ impl ScheduleStore<'_> {
             .query(key, cmd("HMGET").arg(key).arg(LedPeriod::fields()).arg(FULL_AT))
             .map_err(|error| Error::call(format!("read the earlier terms in {key:?}"), error))?;
 
-        // Nothing records when such an outage has ended, so a recent one counts like a crash.
+        // Nothing records when memory was freed. So if a server was full recently, we inherit nothing, as after a crash.
         let full_at = values.pop().as_ref().and_then(unsigned);
         if full_at.is_some_and(|at| at > Missed::until(0, now)) {
             return Ok(Vec::new());
