@@ -41,4 +41,6 @@ for topology in server cluster; do
     data=$(REDIS_SERVER=$server TASKRUNNER=$command_line "$writer" "$topology")
     printf '# Recorded from %s by tests/freeze.sh. Do not edit.\n%s\n' "$release" "$data" >"$fixture"
 done
+# A release without a new format keeps the checksums that its fixtures have.
+grep -q "/format-$format-" tests/compat/SHA1SUMS || (cd tests/compat && sha1sum ../fixtures/format-"$format"-*.tsv >>SHA1SUMS)
 printf '== %s is frozen, and this build is %s. Before you commit, run: tests/run.sh %s:: format_%s::\n' "$release" "$next" "$programs" "$format"

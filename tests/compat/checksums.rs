@@ -1,4 +1,4 @@
-//! Keeps the frozen programs frozen. `tests/freeze.sh` adds those of a new release.
+//! Keeps the frozen programs and fixtures frozen. `tests/freeze.sh` adds those of a new release.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,11 +14,13 @@ fn no_frozen_file_was_edited_added_or_removed() {
         let declaration = format!("\n    {release}\n");
         assert!(include_str!("main.rs").contains(&declaration), "main.rs does not compile {release}");
         for file in names(&root.join(&release)).filter(|name| name.ends_with(".rs")) {
-            let content = fs::read(root.join(&release).join(&file)).expect("a readable file");
-            let sum: String = Sha1::digest(content).iter().map(|byte| format!("{byte:02x}")).collect();
-            found.insert(format!("{sum}  {release}/{file}"));
+            found.insert(checksum_line(&root, &format!("{release}/{file}")));
         }
     }
+    for file in names(&root.join("../fixtures")).filter(|name| name.ends_with(".tsv")) {
+        found.insert(checksum_line(&root, &format!("../fixtures/{file}")));
+    }
+
     let frozen: BTreeSet<_> = include_str!("SHA1SUMS").lines().map(str::to_owned).collect();
     let changed: BTreeSet<_> =
         found.symmetric_difference(&frozen).filter_map(|line| line.split(' ').next_back()).collect();
@@ -26,6 +28,13 @@ fn no_frozen_file_was_edited_added_or_removed() {
         changed.is_empty(),
         "these frozen files do not match SHA1SUMS; restore them from git: {changed:?}"
     );
+}
+
+/// What `sha1sum` prints for this path in `root`.
+fn checksum_line(root: &Path, path: &str) -> String {
+    let content = fs::read(root.join(path)).expect("a readable file");
+    let sum: String = Sha1::digest(content).iter().map(|byte| format!("{byte:02x}")).collect();
+    format!("{sum}  {path}")
 }
 
 fn names(dir: &Path) -> impl Iterator<Item = String> {
