@@ -36,4 +36,5 @@ frozen! {
     release_0_1_3
     release_0_1_4
     release_0_1_5
+    release_0_1_6
 }

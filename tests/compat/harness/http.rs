@@ -14,6 +14,11 @@ pub(crate) fn http_address() -> String {
     format!("127.{}.{b}.{c}:{}", a + 1, free_port())
 }
 
+/// Like [`http_address`], on any system. Only Linux has a whole range of loopback addresses.
+pub(crate) fn local_address() -> String {
+    if cfg!(target_os = "linux") { http_address() } else { format!("127.0.0.1:{}", free_port()) }
+}
+
 pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) content_type: String,

@@ -163,3 +163,12 @@ pub(super) fn priorities_are_listed_and_dead_standbys_block_no_successor(fixture
     let elector = Elector::builder(redis.store(), "ranked").start().expect("valid options");
     elector.wait_for_leadership(CAP).expect("the better standbys are dead");
 }
+
+pub(super) fn the_next_token_exceeds_the_one_that_a_fence_has_seen(fixture: Fixture) {
+    let redis = fixture.load();
+    for group in ["floor-held", "floor-released"] {
+        let highest: u64 = redis.id(group).parse().expect("a token");
+        let elector = Elector::builder(redis.store(), group).ttl(CAP).start().expect("valid options");
+        assert!(elector.wait_for_leadership(CAP).expect("a free lease").token() > highest, "{group}");
+    }
+}

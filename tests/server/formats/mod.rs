@@ -16,6 +16,7 @@ mod outcomes;
 mod queue;
 mod queues;
 mod readme;
+mod schedules;
 mod stuck;
 #[path = "../../fixtures/writer/tasks.rs"]
 mod tasks;
@@ -119,5 +120,11 @@ formats! {
         lockouts::a_standby_answers_a_stored_request,
         lockouts::a_leader_makes_way_for_a_stored_volunteer,
         unreadable::a_delayed_task_stays_unique_under_a_leader_that_does_not_know_it,
+    ]
+    format_11 = 11 [
+        election::the_next_token_exceeds_the_one_that_a_fence_has_seen,
+        schedules::stored_schedules_are_listed_and_can_be_changed,
+        schedules::stored_schedules_follow_their_policy_for_missed_times,
+        schedules::what_was_due_on_a_full_server_counts_as_missed,
     ]
 }
