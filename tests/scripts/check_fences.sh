@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs tests/soak/fenced_sql for `tests/soak.sh fenced`: on Postgres, and in a full run also on MariaDB and SQLite.
+# Runs tests/soak/fenced_sql for `tests/soak.sh fenced`: on Postgres, and in a full run also on PgBouncer, MariaDB and SQLite.
 # Its arguments go to the tests. Missing Debian packages are only unpacked, which needs no root and starts no service.
 
 set -euo pipefail
@@ -47,9 +47,11 @@ if ((SOAK_FULL)); then
     type -P mariadbd >/dev/null || unpack mariadb-server-core
     type -P mariadb >/dev/null || unpack mariadb-client-core
     type -P sqlite3 >/dev/null || unpack sqlite3
+    type -P pgbouncer >/dev/null || unpack pgbouncer
+    type -P pgrep >/dev/null || unpack procps
     build_program
 else
-    set -- --skip ::mariadb:: --skip ::sqlite:: --skip the_rust_program "$@"
+    set -- --skip={mariadb,sqlite,pgbouncer,the_rust_program,::hangs::,crontab} "$@"
 fi
 chmod 755 "$unpacked"
 
@@ -58,4 +60,4 @@ for dir in "$unpacked"{,/usr}/lib/*-linux-*; do export LD_LIBRARY_PATH=$dir${LD_
 for file in {,"$unpacked"}/usr/lib/*/faketime/libfaketimeMT.so.1; do export FAKETIME_LIBRARY=$file; done
 
 # These tests mostly wait, so they run side by side.
-cargo test --test soak -- --test-threads=12 --show-output fenced_sql:: "$@"
+cargo test --test soak -- --test-threads=16 --show-output fenced_sql:: "$@"

@@ -2,14 +2,17 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use std::error::Error;
+use std::{error::Error, time::Duration};
 
 use taskrunner::election::{Elector, Fence};
 
 pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let client = redis::Client::open(url)?;
-    let mut connection = client.get_connection()?;
+    let timeout = Duration::from_secs(5);
+    let mut connection = client.get_connection_with_timeout(timeout)?;
+    connection.set_read_timeout(Some(timeout))?;
+    connection.set_write_timeout(Some(timeout))?;
     let elector = Elector::builder(&client, "invoices").start()?;
     let fence = Fence::by_lease(&elector.wait_for_leadership(None)?);
 

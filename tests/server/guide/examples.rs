@@ -26,7 +26,7 @@ use std::process::Stdio;
 use std::time::UNIX_EPOCH;
 
 use harness::electors::{expect_listeners, key_of};
-use harness::{CAP, Process, Server, eventually, test_command, wait_until};
+use harness::{CAP, Process, Proxy, Server, eventually, test_command, wait_until};
 use rustix::process::Signal;
 
 /// Names the program that a process of this binary must run.
@@ -219,6 +219,16 @@ fn the_fenced_program_writes_while_it_leads() {
     let printed = output_of(start("fenced_writes", &server.url()));
     assert!(printed.contains("issued invoice 1\n") && printed.contains("has ended"), "{printed}");
     assert_eq!(server.command(&["GET", "invoices:number"]).text(), "1");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_fenced_program_fails_if_its_write_gets_no_reply() {
+    let server = Server::start();
+    let proxy = Proxy::to(&server);
+    let mut program = None;
+    proxy.hold_from("invoices:number", || program = Some(start("fenced_writes", &proxy.url())));
+    assert!(!program.expect("it has started").wait().success());
 }
 
 #[test]

@@ -1,3 +1,4 @@
-//! The guide's programs.
+//! The guide's programs and commands.
 
 pub(crate) mod examples;
+mod repair;

@@ -1,16 +1,18 @@
 //! Database servers, and connections through their own clients, which keeps their drivers out of the build.
 
 use std::io::{BufRead, BufReader, Write};
+use std::net::Ipv4Addr;
 use std::os::unix::fs::chown;
 use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, Weak};
-use std::{io, thread};
+use std::{fs, io, thread};
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::process::signal;
 use harness::server::free_port;
-use harness::{BULK_CAP, CAP, Process, eventually, unique_group};
+use harness::{BULK_CAP, CAP, Process, Proxy, eventually, run, unique_group, wait_until};
 use rustix::process::{Signal, geteuid};
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
@@ -30,12 +32,48 @@ pub(super) enum Engine {
 /// A new database with the guide's tables.
 pub(super) struct Database {
     pub(super) address: Address,
-    _server: Arc<DatabaseServer>,
+    pooler: Option<Process>,
+    server: Arc<DatabaseServer>,
 }
 
 impl Database {
     pub(super) fn create(engine: Engine) -> Self {
-        let server = DatabaseServer::shared(engine);
+        Self::create_on(DatabaseServer::shared(engine))
+    }
+
+    /// A database on a Postgres server that no other test uses.
+    pub(super) fn on_its_own_server() -> Self {
+        Self::create_on(Arc::new(DatabaseServer::start(Engine::Postgres)))
+    }
+
+    /// A Postgres database whose address is that of a PgBouncer in transaction mode.
+    pub(super) fn behind_pgbouncer() -> Self {
+        let mut database = Self::create(Engine::Postgres);
+        let port = free_port();
+        database.pooler = Some(start_pgbouncer(database.server.dir.path(), port, database.address.port));
+        database.address.port = port;
+        eventually(CAP, || database.address.connect().query(""));
+        database
+    }
+
+    /// Stops every process of the server, until the result is dropped.
+    pub(super) fn freeze(&self) -> Frozen {
+        assert_eq!(Arc::weak_count(&self.server), 0, "other tests share this server");
+        let parent = self.server.process.as_ref().expect("a server");
+        // While it is stopped, it neither starts nor reaps a child. So it also continues last.
+        parent.freeze();
+        let children = run(Command::new("pgrep").args(["-P", &parent.pid().to_string()])).stdout;
+        let children = String::from_utf8_lossy(&children);
+        let mut pids = Vec::from_iter(children.lines().map(|pid| pid.parse().expect("a pid")));
+        for &pid in &pids {
+            signal(pid, Signal::STOP);
+        }
+        pids.push(parent.pid());
+        Frozen { pids }
+    }
+
+    fn create_on(server: Arc<DatabaseServer>) -> Self {
+        let engine = server.address.engine;
         let mut name = unique_group("test").replace('-', "_");
         if engine == Engine::Sqlite {
             name = server.dir.path().join(name).display().to_string();
@@ -45,7 +83,19 @@ impl Database {
 
         let address = Address { name, ..server.address };
         address.connect().run(guide::tables(engine));
-        Self { address, _server: server }
+        Self { address, pooler: None, server }
+    }
+}
+
+pub(super) struct Frozen {
+    pids: Vec<u32>,
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        for &pid in &self.pids {
+            signal(pid, Signal::CONT);
+        }
     }
 }
 
@@ -60,6 +110,13 @@ pub(super) struct Address {
 impl Address {
     pub(super) fn postgres_url(&self) -> String {
         format!("postgres://postgres@127.0.0.1:{}/{}?sslmode=disable", self.port, self.name)
+    }
+
+    /// Starts a proxy, and returns it with the database's address through it.
+    pub(super) fn proxy(&self) -> (Proxy, Self) {
+        let proxy = Proxy::start((Ipv4Addr::LOCALHOST, self.port).into());
+        let address = Self { port: proxy.port(), ..self.clone() };
+        (proxy, address)
     }
 
     pub(super) fn connect(&self) -> Connection {
@@ -124,6 +181,14 @@ impl Connection {
     #[track_caller]
     pub(super) fn run(&self, sql: &str) -> Vec<String> {
         self.query(sql).expect(sql)
+    }
+
+    /// Waits until this many sessions of the Postgres database wait for a lock.
+    #[track_caller]
+    pub(super) fn expect_waiting(&self, count: u64) {
+        let sql = "SELECT count(*) FROM pg_stat_activity
+            WHERE datname = current_database() AND wait_event_type = 'Lock';";
+        wait_until(|| self.number(sql) == Ok(count));
     }
 
     pub(super) fn send(&self, sql: &str) {
@@ -196,6 +261,25 @@ fn start_postgres(dir: &Path, port: u16) -> Process {
     let mut server = unprivileged("postgres", dir);
     server.args(["-D", "data", "--listen_addresses=127.0.0.1", "--unix_socket_directories=", "--fsync=off"]);
     Process::capture(server.arg(format!("--port={port}")))
+}
+
+fn start_pgbouncer(dir: &Path, port: u16, server_port: u16) -> Process {
+    // With round robin, a client's next transaction gets another session, if one is idle.
+    let settings = format!(
+        "[databases]
+        * = host=127.0.0.1 port={server_port} user=postgres
+        [pgbouncer]
+        listen_addr = 127.0.0.1
+        listen_port = {port}
+        unix_socket_dir =
+        auth_type = any
+        pool_mode = transaction
+        min_pool_size = 2
+        server_round_robin = 1"
+    );
+    let file = dir.join(format!("pgbouncer-{port}.ini"));
+    fs::write(&file, settings).expect("a temporary file");
+    Process::capture(unprivileged("pgbouncer", dir).arg(file))
 }
 
 fn start_mariadb(dir: &Path, port: u16) -> Process {

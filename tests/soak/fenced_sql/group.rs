@@ -8,11 +8,8 @@ use harness::stalls::now_us;
 use harness::{Fleet, Journal, Process};
 
 use super::database::{Database, Engine};
-use super::guide::TIMEOUT;
+use super::guide::{RECOVERY, TIMEOUT};
 use super::instance::{Event, Place, Settings, Step};
-
-/// The guide's bound for a recovery with the default options: ttl + `wait` + 550 ms.
-const RECOVERY: Duration = Duration::from_millis(5000 + 6000 + 550);
 
 #[derive(Debug, PartialEq)]
 pub(super) enum Verdict {

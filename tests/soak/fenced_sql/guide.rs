@@ -15,6 +15,9 @@ pub(super) const GROUP: &str = "invoices";
 /// The timeout that the page promises.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The guide's bound for a recovery with the default options: ttl + `wait` + 550 ms.
+pub(super) const RECOVERY: Duration = Duration::from_millis(5000 + 6000 + 550);
+
 /// What a transaction sends before and after its own statements.
 pub(super) struct Recipe {
     /// Its last row is the highest token.
@@ -40,8 +43,19 @@ pub(super) fn tables(engine: Engine) -> &'static str {
     block(heading(engine), "sql", 0)
 }
 
+/// The shell script that calls `psql`.
+pub(super) fn script() -> &'static str {
+    block("From a command", "sh", 0)
+}
+
+/// Begins a parallel transaction, without the timeouts. Its last row is the highest token.
+pub(super) fn share(engine: Engine) -> String {
+    let index = usize::from(engine == Engine::MariaDb);
+    format!("BEGIN; {}", bind(block("Parallel transactions", "sql", index), 0))
+}
+
 /// A code block in this language, counted from the heading.
-pub(super) fn block(heading: &str, language: &str, index: usize) -> &'static str {
+fn block(heading: &str, language: &str, index: usize) -> &'static str {
     let (_, section) = PAGE.split_once(&format!("# {heading}\n")).expect("the page has this heading");
     let mut blocks = section.split("```").filter_map(|part| part.strip_prefix(language)?.strip_prefix('\n'));
     blocks.nth(index).expect("the section has this block")

@@ -6,7 +6,9 @@ mod database;
 mod faults;
 mod group;
 mod guide;
+mod hangs;
 mod instance;
+mod parallel;
 mod programs;
 
 use database::Engine;

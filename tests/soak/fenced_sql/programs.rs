@@ -1,29 +1,46 @@
-//! The page's other examples for Postgres: its program, its script and its shared lock.
+//! The page's program and script for Postgres.
 
 use std::env;
 use std::process::Command;
 
 use harness::stalls::now_us;
-use harness::{Process, Server, run, wait_until};
+use harness::{Process, Server, wait_until};
 
 use super::TASKRUNNER;
-use super::database::{Connection, Database, Engine};
-use super::guide::{self, GROUP, Recipe};
+use super::database::{Address, Connection, Database, Engine};
+use super::guide::{self, GROUP};
 
-const COUNT: &str = "SELECT count(*) FROM invoices;";
-const HIGHEST: &str = "SELECT token FROM fences;";
+pub(super) const COUNT: &str = "SELECT count(*) FROM invoices;";
+pub(super) const HIGHEST: &str = "SELECT token FROM fences;";
+
+pub(super) fn start_program(redis: &Server, database: &Address) -> Process {
+    let program = env::var("FENCED_PROGRAM").expect("`tests/soak.sh fenced` builds the program");
+    Process::capture(&mut command(&program, redis, database))
+}
+
+/// Runs the script once, under `taskrunner run`.
+pub(super) fn start_script(redis: &Server, database: &Address) -> Process {
+    let arguments = ["run", "--group", GROUP, "--", "sh", "-c", guide::script()];
+    Process::capture(command(TASKRUNNER, redis, database).args(arguments))
+}
 
 #[test]
 fn the_rust_program_hands_over_and_recovers_from_a_larger_token() {
-    let redis = Server::start();
-    let database = Database::create(Engine::Postgres);
-    let connection = database.address.connect();
-    let program = env::var("FENCED_PROGRAM").expect("`tests/soak.sh fenced` builds the program");
-    let mut program = command(&program, &redis, &database);
+    hand_over_and_recover(&Database::create(Engine::Postgres).address);
+}
 
-    let first = Process::capture(&mut program);
-    first.prints("issued invoice 1");
-    let second = Process::capture(&mut program);
+#[test]
+fn the_rust_program_works_through_pgbouncer() {
+    hand_over_and_recover(&Database::behind_pgbouncer().address);
+}
+
+fn hand_over_and_recover(database: &Address) {
+    let redis = Server::start();
+    let connection = database.connect();
+
+    let first = start_program(&redis, database);
+    first.prints("issued invoice 3");
+    let second = start_program(&redis, database);
     first.freeze();
     second.prints("issued invoice");
     first.thaw();
@@ -31,60 +48,29 @@ fn the_rust_program_hands_over_and_recovers_from_a_larger_token() {
     let ahead = set_fence_an_hour_ahead(&connection);
     second.prints(&ahead.to_string());
     wait_until(|| connection.number(HIGHEST).expect("a token") > ahead);
+    assert!(!(first.printed() + &second.printed()).contains("prepared statement"));
 }
 
 #[test]
-fn the_script_fails_on_a_larger_token_until_the_floor_is_raised() {
+fn the_script_fails_on_a_larger_token_and_prints_it() {
     let redis = Server::start();
     let database = Database::create(Engine::Postgres);
     let connection = database.address.connect();
-    let mut script = command(TASKRUNNER, &redis, &database);
-    script.args(["run", "--group", GROUP, "--", "sh", "-c", guide::block("From a command", "sh", 0)]);
 
-    Process::capture(&mut script).finish();
-    Process::capture(&mut script).finish();
+    start_script(&redis, &database.address).finish();
+    start_script(&redis, &database.address).finish();
     assert_eq!(connection.number(COUNT), Ok(2));
 
     let ahead = set_fence_an_hour_ahead(&connection);
-    let mut rejected = Process::capture(&mut script);
+    let mut rejected = start_script(&redis, &database.address);
     assert_eq!(rejected.exit_code(), 3);
     rejected.prints(&ahead.to_string());
     assert_eq!(connection.number(COUNT), Ok(2));
-
-    let status =
-        run(command(TASKRUNNER, &redis, &database).args(["status", "--group", GROUP, "--format", "json"]));
-    let status: serde_json::Value = serde_json::from_slice(&status.stdout).expect("JSON");
-    let repair = guide::block("From a command", "text", 0)
-        .replace("HIGHEST", &ahead.to_string())
-        .replace("KEY", status["key"].as_str().expect("the lease's key"));
-    redis.command(&Vec::from_iter(repair.split_whitespace()));
-    Process::capture(&mut script).finish();
-    assert_eq!(connection.number(COUNT), Ok(3));
 }
 
-#[test]
-fn transactions_share_the_fence_and_a_successor_waits_for_them() {
-    let database = Database::create(Engine::Postgres);
-    let [first, second, successor, observer] = [(); 4].map(|()| database.address.connect());
-    let raise = |token| Recipe::new(Engine::Postgres, token).begin + "COMMIT;";
-    let share = format!("BEGIN; {}", guide::bind(guide::block("Parallel transactions", "sql", 0), 1));
-
-    first.run(&raise(1));
-    assert_eq!(first.number(&share), Ok(1));
-    assert_eq!(second.number(&share), Ok(1));
-
-    successor.send(&raise(2));
-    let waiting = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND wait_event_type = 'Lock';";
-    wait_until(|| observer.number(waiting) == Ok(1));
-    first.run("COMMIT;");
-    second.run("COMMIT;");
-    successor.reply().expect("the fence is free");
-    assert_eq!(first.number(&share), Ok(2));
-}
-
-fn command(program: &str, redis: &Server, database: &Database) -> Command {
+fn command(program: &str, redis: &Server, database: &Address) -> Command {
     let mut command = Command::new(program);
-    command.env("REDIS_URL", redis.url()).env("DATABASE_URL", database.address.postgres_url());
+    command.env("REDIS_URL", redis.url()).env("DATABASE_URL", database.postgres_url());
     command.env_remove("RUST_LOG");
     command
 }
