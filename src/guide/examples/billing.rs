@@ -22,6 +22,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "billing")
         .every(DAY, |leadership| bill(leadership.due()))
+        .heartbeat(Duration::from_secs(3600))
         .retry_backoff(|failures| Duration::from_secs(60) * failures.min(10))
         .renew_error(RenewErrorPolicy::Retry)
         .start()?;

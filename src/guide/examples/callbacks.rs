@@ -14,6 +14,7 @@ fn send_invoices(leadership: &Leadership) -> WorkResult {
 }
 
 fn job(leadership: Leadership) -> WorkResult {
+    leadership.alive();
     println!("job started");
     let result = send_invoices(&leadership);
     println!("job stopped"); // Clean up here, and then return the result.
@@ -25,7 +26,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let (signal, signals) = mpsc::channel();
     ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
-    let builder = Elector::builder(&url, "invoices");
+    let builder = Elector::builder(&url, "invoices").heartbeat(Duration::from_secs(30));
     let elector = builder.on_promote(|leadership| leadership.spawn(job)).start()?;
     signals.recv()?;
     Ok(elector.stop()?)

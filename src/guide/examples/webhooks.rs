@@ -27,7 +27,7 @@ fn deliver(_: &Context, hook: Hook) -> TaskResult {
     }
 }
 
-// Stands in for your HTTP client.
+// Stands in for your HTTP client. Give it a timeout, or one call can block a customer for good.
 fn post(hook: &Hook) -> u16 {
     println!("{} gets event {}", hook.customer, hook.event);
     200

@@ -39,6 +39,9 @@ const RELAY_GROUP: &str = "shop-relay";
 /// How long a stop waits for running tasks.
 const GRACE: Duration = Duration::from_secs(20);
 
+/// A leader whose job hangs for this long, as on a stalled disk, makes way for another instance.
+const HEARTBEAT: Duration = Duration::from_secs(30);
+
 fn main() -> ExitCode {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn,shop=info"));
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -87,6 +90,7 @@ fn serve(settings: &Settings) -> Result<()> {
 /// One instance moves the tasks of committed orders to Redis.
 fn start_relay(settings: &Settings, shop: Arc<Shop>, client: Client) -> Result<Elector> {
     let relay = Elector::builder(&settings.redis_url, RELAY_GROUP)
+        .heartbeat(HEARTBEAT)
         .on_promote(|term| log::info!("this instance relays, with token {}", term.token()))
         .on_demote(|demotion| log::info!("this instance no longer relays: {}", demotion.reason))
         .lead(move |leadership| {
@@ -104,5 +108,6 @@ fn start_relay(settings: &Settings, shop: Arc<Shop>, client: Client) -> Result<E
 fn start_report(settings: &Settings, shop: Arc<Shop>) -> Result<Elector> {
     let address = settings.report_address.clone();
     let start = move |leadership| report::start(&address, Arc::clone(&shop), &leadership);
-    Ok(Elector::builder(&settings.redis_url, "shop-report").service(start, drop).start()?)
+    let report = Elector::builder(&settings.redis_url, "shop-report").heartbeat(HEARTBEAT);
+    Ok(report.service(start, drop).start()?)
 }

@@ -27,6 +27,7 @@ pub fn start(address: &str, shop: Arc<Shop>, leadership: &Leadership) -> Result<
 fn serve(listener: &TcpListener, shop: &Shop, leadership: &Leadership) -> Result<()> {
     loop {
         leadership.check()?;
+        leadership.alive(); // A busy server never sleeps.
         match listener.accept() {
             Ok((mut client, _)) => {
                 let cents = shop.database.total_sales()?;
