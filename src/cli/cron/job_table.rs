@@ -203,9 +203,12 @@ impl<'a> JobTable<'a> {
                 NextStep::HandOver(hand_over) => {
                     if self.can_hand_over(&hand_over) {
                         leadership.step_down();
+                    } else {
+                        // A fence may have rejected the run, and would reject every later one with this token.
+                        self.shards.restart_term(name);
+                        slot.leadership = None;
                     }
-                    // This does not spin: the planner asks for a hand-over only once for each failure. The next visit
-                    // follows the job as a standby or, if this machine has kept it, plans its next run.
+                    // This does not spin: the next visit follows the job as a standby.
                     Duration::ZERO
                 }
             },

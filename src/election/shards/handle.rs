@@ -330,6 +330,17 @@ impl Shards {
         self.send(ShardsCommand::SetLastResort(shard.to_owned(), is_last_resort)).ok();
     }
 
+    /// Ends this shard's term, and contends for the next without a pause. The old term may still be valid when this returns.
+    #[cfg(feature = "cli")]
+    pub(crate) fn restart_term(&self, shard: &str) {
+        use crate::election::runtime::Command;
+
+        let Some(election) = self.runtime.elections().get(shard).cloned() else { return };
+        // Nobody waits for the release. The election itself reports if that fails.
+        let (done, _) = bounded(1);
+        election.commands.send_surely(Command::StepDown { pause: Duration::ZERO, failure: None, done });
+    }
+
     /// Fails if no coordinator will act on a command: after a stop or a crash, or in the child of a fork.
     fn check_running(&self) -> Result<(), Error> {
         self.runtime.owner.check_process()?;

@@ -5,6 +5,7 @@ pub(crate) mod background;
 mod deploys;
 mod edits;
 mod failures;
+mod fences;
 mod files;
 mod isolation;
 mod jobs;

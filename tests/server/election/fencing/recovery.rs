@@ -3,9 +3,11 @@
 use harness::electors::{
     LONG, MS, demotion, expect_listeners, leads, long_lease, next, prompt_renewal, strict_builder, term_of,
 };
-use harness::{CAP, Proxy, Reply, Server, wait_until};
+use harness::{CAP, Proxy, Reply, Server, eventually, wait_until};
 use redis::pipe;
-use taskrunner::election::{Elector, ErrorKind, Fence, Reason, RedisStore, Strict, history};
+use taskrunner::election::{
+    Elector, ErrorKind, Fence, Leadership, Reason, RedisStore, Shards, Strict, history, inspect_shards,
+};
 
 use super::writes::connect;
 use crate::connections::logins::{rights, set_user};
@@ -124,6 +126,44 @@ fn a_strict_group_recovers_too() {
     let highest = term.token() + HOUR;
     term.check_token(highest).expect_err("a larger token");
     wait_until(|| leads(&elector).token() > highest);
+}
+
+/// `commands::cron::fences` does the same for scheduled commands.
+#[test]
+fn a_floor_that_is_set_by_hand_applies_to_the_next_term_of_each_kind_of_group() {
+    let server = Server::start();
+    let repair = |term_key: &str, next_term: &dyn Fn() -> Leadership| {
+        let term = next_term();
+        let highest = term.token() + HOUR;
+        server.command(&["HSET", term_key, "floor", &highest.to_string()]);
+        term.fail("the fence has rejected this term");
+        assert!(next_term().token() > highest, "{term_key}");
+    };
+
+    let store = RedisStore::open(&server.url()).expect("a good URL");
+    let builders = [
+        long_lease(&server.url(), "plain"),
+        long_lease(&server.url(), "periodic").every(LONG, |_| Ok(())),
+        strict_builder(store.clone(), Strict::replicas(0)),
+    ];
+    for builder in builders {
+        let elector = builder.wait(50 * MS).start().expect("good options");
+        repair(&term_of(elector.key()), &|| leads(&elector));
+    }
+
+    let shards = Shards::builder(store.clone(), "feeds", ["a"]).ttl(LONG).wait(50 * MS);
+    let shards = shards.start().expect("good options");
+    let held = || eventually(CAP, || shards.held().remove("a").ok_or("not held"));
+    held();
+    let lease = inspect_shards(&store, "feeds").expect("it answers").shards.remove(0).key;
+    repair(&format!("{lease}:term"), &held);
+
+    // A group of `once_per` has no leader between its runs.
+    let stopped = start(&server.url());
+    let highest = leads(&stopped).token() + HOUR;
+    stopped.stop().expect("released");
+    server.command(&["HSET", &term_of(stopped.key()), "floor", &highest.to_string()]);
+    assert!(leads(&start(&server.url())).token() > highest);
 }
 
 /// Nobody calls `check_token`, and the instance that knew the larger token is gone before the next term.
