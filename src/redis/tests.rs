@@ -9,6 +9,8 @@ pub(crate) mod fake;
 mod handshake;
 mod logins;
 mod replies;
+#[cfg(feature = "runner")]
+mod resends;
 mod sentinel;
 #[cfg(feature = "tls")]
 mod tls;
