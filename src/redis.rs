@@ -10,10 +10,10 @@
 //! URLs, commands and values come from the `redis` crate. Its connections are not used: they limit each read instead of
 //! the whole call, send a command again whose outcome is unknown, and never recover from the loss of a cluster node.
 
+mod call;
 mod changes;
 mod cluster;
 mod connect;
-mod connection;
 mod deadline;
 mod digests;
 mod endpoint;
@@ -38,10 +38,12 @@ pub(crate) mod tests;
 mod tls;
 mod url;
 
+pub(crate) use call::attempt::Reply;
+pub(crate) use call::connection::Connection;
+pub(crate) use call::{CallRoute, Response};
 #[cfg(feature = "runner")]
 pub(crate) use changes::{Generation, ServerChanges};
 pub(crate) use cluster::slot;
-pub(crate) use connection::{Connection, Reply};
 pub(crate) use deadline::{Deadline, Waker};
 pub(crate) use endpoint::Endpoint;
 pub(crate) use error::{CallError, ErrorClass, Outcome};

@@ -60,8 +60,6 @@ pub(crate) struct ChangeGuard {
     pub(crate) changes: Option<Arc<ServerChanges>>,
     /// The only generation of this key in which commands may be sent.
     pub(crate) only_in: Option<(Arc<str>, Generation)>,
-    /// Commands were not sent for that reason.
-    pub(crate) has_refused: bool,
     last_seen: Generation,
 }
 
@@ -80,10 +78,8 @@ impl ChangeGuard {
         std::mem::replace(&mut self.last_seen, now) != now
     }
 
-    pub(super) fn refuses(&mut self) -> bool {
+    pub(super) fn refuses(&self) -> bool {
         let pinned = self.changes.as_ref().zip(self.only_in.as_ref());
-        self.has_refused =
-            pinned.is_some_and(|(changes, (key, generation))| changes.generation(key) != *generation);
-        self.has_refused
+        pinned.is_some_and(|(changes, (key, generation))| changes.generation(key) != *generation)
     }
 }

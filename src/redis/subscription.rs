@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use redis::{PushKind, Value, cmd};
 
+use super::call::connection::Connection;
 use super::cluster::slot;
 use super::connect::{Connected, Connector};
-use super::connection::Connection;
 use super::deadline::{Deadline, Waker};
 use super::endpoint::{Endpoint, Topology};
 use super::error::{CallError, Outcome, failed};

@@ -6,7 +6,7 @@ use servers::wait_until;
 
 use super::fake::{Fake, SILENCE, hello, nobody};
 use super::*;
-use crate::redis::connection::MAX_REDIRECTS;
+use crate::redis::call::resend::MAX_REDIRECTS;
 
 /// Makes a call whose deadline comes `left` after the server has received the command `last`. Returns the replies, and
 /// the commands that the server has received until then.
@@ -209,7 +209,8 @@ fn if_two_nodes_execute_parts_of_a_request_the_fewer_acknowledgements_count() {
         let source = node(format!("-ASK {SLOT} {}\r\n", target.address), source_count);
         let mut connection = cluster(&source);
         let deadline = Deadline::new(Instant::now() + LONG, &connection.waker());
-        let (replies, count) = connection.call_and_wait(&request(&["A", "B"]), Some(&cmd("WAIT")), &deadline);
+        let Response { replies, wait: count, .. } =
+            connection.call_and_wait(&request(&["A", "B"]), Some(&cmd("WAIT")), &deadline);
         assert_eq!(outcomes(&replies), [text("fine"), text("fine")]);
         assert_eq!(count.expect("it was asked for").expect("a number"), Value::Int(0));
     }
@@ -264,16 +265,17 @@ fn a_call_that_belongs_to_the_last_one_goes_over_the_same_connection_or_not_at_a
         _ => ask.clone().into_bytes(),
     });
     let mut connection = cluster(&old);
-    assert_eq!(outcomes(&call(&mut connection, &["A"])), [text("fine")]);
     let deadline = Deadline::new(Instant::now() + LONG, &connection.waker());
-    let replies = connection.call_again(&request(&["B"]), &deadline).expect("it is kept");
+    let Response { replies, mut route, .. } = connection.call_and_wait(&request(&["A"]), None, &deadline);
+    assert_eq!(outcomes(&replies), [text("fine")]);
+    let replies = connection.call_again(&mut route, &request(&["B"]), &deadline).expect("it is kept");
     assert_eq!(outcomes(&replies), [text("fine")]);
     assert_eq!(new.asked(), ["HELLO", "ASKING", "A", "ASKING", "B"]);
 
     connection.disconnect();
-    let replies = connection.call_again(&request(&["C"]), &deadline).expect("it was kept");
+    let replies = connection.call_again(&mut route, &request(&["C"]), &deadline).expect("it was kept");
     assert_eq!(outcomes(&replies), [Err(Outcome::NotSent)]);
-    assert!(connection.call_again(&request(&["C"]), &deadline).is_none());
+    assert!(connection.call_again(&mut route, &request(&["C"]), &deadline).is_none());
     assert!(new.asked().is_empty());
 }
 

@@ -6,7 +6,7 @@ use servers::wait_until;
 
 use super::fake::{Fake, hello, nobody};
 use super::*;
-use crate::redis::connection::MAX_REDIRECTS;
+use crate::redis::call::resend::MAX_REDIRECTS;
 use crate::redis::lookup::Names;
 
 /// A node that gives these replies to operations, and then that the group is vacant.

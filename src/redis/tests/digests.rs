@@ -150,7 +150,7 @@ fn only_refused_calls_are_repeated_and_the_replicas_are_waited_for_again() {
     for (second, repeated) in [(DIGEST, &[TEXT][..]), (UNKNOWN_DIGEST, &[TEXT, TEXT])] {
         let steps =
             [&[UNKNOWN_DIGEST, second, ("WAIT", b":1\r\n")], repeated, &[("WAIT", b":0\r\n")]].concat();
-        let (replies, replicas) = Dialogue::with_digests().play(&steps, |connection| {
+        let Response { replies, wait: replicas, .. } = Dialogue::with_digests().play(&steps, |connection| {
             let deadline = Deadline::new(Instant::now() + LONG, &connection.waker());
             connection.call_and_wait(&request, Some(&cmd("WAIT")), &deadline)
         });

@@ -136,8 +136,9 @@ impl<'a> Case<'a> {
         let endpoint = self.endpoint();
         let mut connection = connection_to(&endpoint);
         let deadline = Deadline::new(Instant::now() + LONG, &connection.waker());
+        let mut route = CallRoute::default();
         if !self.has("fresh") {
-            connection.call(&Request::one(KEY, &cmd("PING")), &deadline);
+            route = connection.call_and_wait(&Request::one(KEY, &cmd("PING")), None, &deadline).route;
         }
         if self.has("guarded") {
             let changes = ServerChanges::new(&endpoint);
@@ -148,16 +149,16 @@ impl<'a> Case<'a> {
         let mut request = Request::about(KEY);
         COMMANDS.iter().for_each(|name| request.add(&cmd(name)));
         if self.has("again") {
-            return describe(&connection.call_again(&request, &deadline).expect("it is kept"));
+            return describe(&connection.call_again(&mut route, &request, &deadline).expect("it is kept"));
         }
         if self.has("halves") {
             let sent = connection.begin(&request, &deadline);
-            return describe(&connection.finish(&request, sent, &deadline));
+            return describe(&connection.finish(&request, sent, &deadline).replies);
         }
         let wait = self.has("wait").then(|| cmd("WAIT"));
-        let (mut replies, wait) = connection.call_and_wait(&request, wait.as_ref(), &deadline);
-        let is_outdated = connection.guard.has_refused;
-        connection.ask_again(KEY, &cmd("CHECK"), &deadline);
+        let Response { mut replies, wait, mut route, is_outdated } =
+            connection.call_and_wait(&request, wait.as_ref(), &deadline);
+        connection.ask_again(&mut route, KEY, &cmd("CHECK"), &deadline);
         replies.extend(wait);
         describe(&replies) + if is_outdated { " outdated" } else { "" }
     }

@@ -17,7 +17,7 @@ use self::pool::{BorrowLimit, ConnectionPool, stopping};
 use super::reply::{decode, unsigned};
 use crate::base::{Instant, millis, os};
 use crate::redis::{
-    CallError, Connection, Deadline, ErrorClass, Generation, Outcome, Reply, Request, Usage, slot,
+    CallError, Connection, Deadline, ErrorClass, Generation, Outcome, Reply, Request, Response, Usage, slot,
 };
 use crate::runner::threads::StopSignal;
 
@@ -283,9 +283,9 @@ impl BoundedConnection {
                 // WAIT gets 3/4 of the time, so that its count arrives before the call times out. 0 would wait for ever.
                 let timeout = || millis(deadline.remaining().unwrap_or_default() / 4 * 3).max(1);
                 let wait = (replicas > 0).then(|| cmd("WAIT").arg(replicas).arg(timeout()).take());
-                let replies;
-                (replies, confirmed) = connection.call_and_wait(request, wait.as_ref(), deadline);
-                replies
+                let mut response = connection.call_and_wait(request, wait.as_ref(), deadline);
+                confirmed = response.wait.take();
+                response
             }));
         if let Err(error) = check_replicas(confirmed, replicas) {
             let written = replies.iter_mut().filter(|reply| !matches!(reply, Err(_) | Ok(Value::Nil)));
@@ -295,7 +295,9 @@ impl BoundedConnection {
     }
 
     fn call(&mut self, stop: &StopSignal, limit: Duration, request: &Request) -> Vec<Reply> {
-        self.with_connection(stop, limit, request, |connection, deadline| connection.call(request, deadline))
+        self.with_connection(stop, limit, request, |connection, deadline| {
+            connection.call_and_wait(request, None, deadline)
+        })
     }
 
     /// Borrows a connection for `send`, and returns a reply for each command. The limit includes the wait for the
@@ -305,7 +307,7 @@ impl BoundedConnection {
         stop: &StopSignal,
         limit: Duration,
         request: &Request,
-        send: impl FnOnce(&mut Connection, &Deadline) -> Vec<Reply>,
+        send: impl FnOnce(&mut Connection, &Deadline) -> Response,
     ) -> Vec<Reply> {
         if request.len() == 0 {
             return Vec::new();
@@ -322,9 +324,9 @@ impl BoundedConnection {
                 self.pinned.as_mut().filter(|pinned| pinned.slot.is_none_or(|slot| slot == request.slot()));
             loan.connection.guard.only_in =
                 pinned.as_ref().map(|pinned| (Arc::clone(&pinned.key), pinned.generation));
-            let replies = send(&mut loan.connection, &deadline);
+            let Response { replies, is_outdated, .. } = send(&mut loan.connection, &deadline);
             if let Some(pinned) = pinned {
-                pinned.has_refused |= loan.connection.guard.has_refused;
+                pinned.has_refused |= is_outdated;
             }
 
             // Tell the pool whether the server could be reached, and give the connection back.

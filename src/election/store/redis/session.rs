@@ -14,7 +14,9 @@ use crate::base::Instant;
 use crate::election::model::{Action, Answer, LeaseOperation, ScriptReply};
 use crate::election::rules::succession::HEAD_START;
 use crate::election::store::Session;
-use crate::redis::{CallError, Connection, Deadline, Lookups, Outcome, Reply, Request, Waker};
+use crate::redis::{
+    CallError, CallRoute, Connection, Deadline, Lookups, Outcome, Reply, Request, Response, Waker,
+};
 
 type Replies = Vec<Result<ScriptReply, CallError>>;
 
@@ -29,15 +31,15 @@ pub(super) struct RedisSession {
 
 impl Session for RedisSession {
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
-        let mut results = if batch.iter().all(|operation| operation.strict.is_none()) {
+        let (mut results, mut route) = if batch.iter().all(|operation| operation.strict.is_none()) {
             let replica_wait = None;
-            let (replies, _) = self.exchange(batch, replica_wait, deadline);
-            replies.into_iter().map(|reply| Ok(reply?.answer)).collect()
+            let (replies, _, route) = self.exchange(batch, replica_wait, deadline);
+            (replies.into_iter().map(|reply| Ok(reply?.answer)).collect(), route)
         } else {
             self.exchange_with_quorum(batch, deadline)
         };
 
-        self.finish_handover(batch, &mut results, deadline);
+        self.finish_handover(batch, &mut results, &mut route, deadline);
 
         let suspects_failover = batch
             .iter()
@@ -70,14 +72,14 @@ impl RedisSession {
     }
 
     /// Calls the batch's scripts in one round trip. `replica_wait` is a `WAIT` that strict mode sends after them.
-    /// Returns the scripts' replies, and the reply to that `WAIT`.
+    /// Returns the scripts' replies, the reply to that `WAIT`, and the route for calls that belong to this one.
     fn exchange(
         &mut self,
         batch: &[LeaseOperation],
         replica_wait: Option<&Cmd>,
         deadline: &Deadline,
-    ) -> (Replies, Option<Reply>) {
-        let Some(first) = batch.first() else { return (Vec::new(), None) };
+    ) -> (Replies, Option<Reply>, CallRoute) {
+        let Some(first) = batch.first() else { return (Vec::new(), None, CallRoute::default()) };
         let is_acquire = |operation: &LeaseOperation| matches!(operation.action, Action::Acquire { .. });
         // The session's first acquire also reads the eviction policy, to warn if Redis may evict the lease.
         let first_acquire = if self.has_read_policy { None } else { batch.iter().position(is_acquire) };
@@ -98,7 +100,8 @@ impl RedisSession {
             }
         }
         let sent_at = Instant::now();
-        let (mut replies, wait_reply) = self.connection.call_and_wait(&request, replica_wait, deadline);
+        let Response { mut replies, wait, route, .. } =
+            self.connection.call_and_wait(&request, replica_wait, deadline);
         if replies.iter().any(Result::is_ok) {
             self.volunteer.note_call(sent_at.elapsed());
         }
@@ -117,7 +120,7 @@ impl RedisSession {
                 self.volunteer.unwrap_and_answer(operation, reply, &self.connection, deadline);
             }
         }
-        (self.read_replies(batch, replies), wait_reply)
+        (self.read_replies(batch, replies), wait, route)
     }
 
     /// Parses one reply for each operation. An invalid reply fails its operation and all later ones, and closes the
@@ -140,12 +143,14 @@ impl RedisSession {
         &mut self,
         batch: &[LeaseOperation],
         results: &mut [Result<Answer, CallError>],
+        route: &mut CallRoute,
         deadline: &Deadline,
     ) {
         // This sleeps at most once: only shards release several leases in a batch, and they name no successor.
         for (operation, result) in batch.iter().zip(results) {
             if let (Action::Release { token }, Ok(Answer::HandedOver)) = (operation.action, &result) {
-                self.announce_after_head_start(&operation.followed_by(Action::Announce { token }), deadline);
+                let announcement = operation.followed_by(Action::Announce { token });
+                self.announce_after_head_start(&announcement, route, deadline);
                 *result = Ok(Answer::Released);
             }
         }
@@ -154,10 +159,15 @@ impl RedisSession {
     /// Sleeps for the successor's head start, and then notifies all followers of a release.
     ///
     /// Errors are ignored: the lease is released anyway, and the followers notice that with their next attempt.
-    fn announce_after_head_start(&mut self, announcement: &LeaseOperation, deadline: &Deadline) {
+    fn announce_after_head_start(
+        &mut self,
+        announcement: &LeaseOperation,
+        route: &mut CallRoute,
+        deadline: &Deadline,
+    ) {
         deadline.pause(HEAD_START).ok();
         let request = Request::one(announcement.group.lease(), &command(announcement));
-        self.connection.call_again(&request, deadline);
+        self.connection.call_again(route, &request, deadline);
     }
 }
 

@@ -11,7 +11,7 @@ use crate::base::{Instant, log, millis};
 use crate::election::model::{Answer, DataSetId, LeaseOperation, ScriptReply};
 use crate::election::store::redis::codec::command;
 use crate::election::store::strict::{Evaluation, ReplicaWait, StrictState, after_follow_up};
-use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Reply, Request};
+use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome, Reply, Request};
 
 /// How many replicas have acknowledged a batch, or why that is unknown.
 type Acknowledgements = Result<u32, CallError>;
@@ -31,14 +31,15 @@ impl RedisSession {
         &mut self,
         batch: &[LeaseOperation],
         deadline: &Deadline,
-    ) -> Vec<Result<Answer, CallError>> {
+    ) -> (Vec<Result<Answer, CallError>>, CallRoute) {
         let now = Instant::now();
         // `prepare` may let a renewal record the current data set, so that the next leader need not park the lease.
         let prepared: Vec<_> =
             batch.iter().map(|operation| self.strict.state.prepare(operation, now)).collect();
         // The wait that the configured replicas require. `None` if no operation needs a replica, and no `WAIT` is sent.
         let configured = ReplicaWait::for_batch(batch);
-        let (replies, wait_reply) = self.exchange(&prepared, configured.map(wait_command).as_ref(), deadline);
+        let (replies, wait_reply, mut route) =
+            self.exchange(&prepared, configured.map(wait_command).as_ref(), deadline);
         let mut acknowledged = wait_reply.map_or(Ok(0), replica_count);
 
         let mut has_quorum = true;
@@ -48,18 +49,18 @@ impl RedisSession {
             let has_waited_for_too_few =
                 reaches(&acknowledged, configured) && !reaches(&acknowledged, needed);
             if has_waited_for_too_few {
-                acknowledged = self.wait_again(batch, needed, deadline).unwrap_or(acknowledged);
+                acknowledged = self.wait_again(batch, needed, &mut route, deadline).unwrap_or(acknowledged);
             }
             has_quorum = reaches(&acknowledged, needed);
         }
 
-        let mut evaluations = self.confirm_and_evaluate(batch, replies, &acknowledged, deadline);
-        self.send_follow_ups(&mut evaluations, deadline);
+        let mut evaluations = self.confirm_and_evaluate(batch, replies, &acknowledged, &mut route, deadline);
+        self.send_follow_ups(&mut evaluations, &mut route, deadline);
         // A primary that was replaced has too few replicas. A new connection checks whether it is still the primary.
         if !has_quorum {
             self.connection.disconnect();
         }
-        evaluations.into_iter().map(|evaluation| evaluation.result).collect()
+        (evaluations.into_iter().map(|evaluation| evaluation.result).collect(), route)
     }
 
     /// Sends a second `WAIT` for a batch, which must not be empty.
@@ -70,9 +71,12 @@ impl RedisSession {
         &mut self,
         batch: &[LeaseOperation],
         wait: ReplicaWait,
+        route: &mut CallRoute,
         deadline: &Deadline,
     ) -> Option<Acknowledgements> {
-        self.connection.ask_again(batch[0].group.lease(), &wait_command(wait), deadline).map(replica_count)
+        self.connection
+            .ask_again(route, batch[0].group.lease(), &wait_command(wait), deadline)
+            .map(replica_count)
     }
 
     /// Decides each operation's result and follow-up. If replicas have acknowledged any wins, it first confirms those
@@ -82,12 +86,13 @@ impl RedisSession {
         batch: &[LeaseOperation],
         replies: Replies,
         acknowledged: &Acknowledgements,
+        route: &mut CallRoute,
         deadline: &Deadline,
     ) -> Vec<Evaluation> {
         // Wins that cannot be confirmed fail as if `WAIT` had failed. The other operations are not affected.
         let mut acknowledged_for_wins = acknowledged.clone();
         if let Ok(count) = acknowledged
-            && let Err(error) = self.confirm_wins(batch, &replies, *count, deadline)
+            && let Err(error) = self.confirm_wins(batch, &replies, *count, route, deadline)
         {
             acknowledged_for_wins = Err(error);
         }
@@ -111,6 +116,7 @@ impl RedisSession {
         batch: &[LeaseOperation],
         replies: &Replies,
         acknowledged: u32,
+        route: &mut CallRoute,
         deadline: &Deadline,
     ) -> Result<(), CallError> {
         let mut term_keys = Vec::new();
@@ -129,13 +135,18 @@ impl RedisSession {
 
         let confirm =
             cmd("EVAL").arg(script!("confirm_wins.lua")).arg(term_keys.len()).arg(&term_keys).take();
-        let stats = self.connection.ask_again(term_keys[0], &confirm, deadline).transpose()?;
+        let stats = self.connection.ask_again(route, term_keys[0], &confirm, deadline).transpose()?;
         check_no_full_sync(data_set, stats)
     }
 
     /// Sends the follow-ups, which withdraw a win without a quorum, record a parked lease's data set, or stop counting
     /// a removed replica. Their replies update the results: after a withdrawal, say, the outcome is no longer unknown.
-    fn send_follow_ups(&mut self, evaluations: &mut [Evaluation], deadline: &Deadline) {
+    fn send_follow_ups(
+        &mut self,
+        evaluations: &mut [Evaluation],
+        route: &mut CallRoute,
+        deadline: &Deadline,
+    ) {
         let mut follow_ups = Vec::new();
         let mut results = Vec::new();
         for evaluation in evaluations {
@@ -146,7 +157,7 @@ impl RedisSession {
             }
         }
 
-        let Some(replies) = self.call_on_same_connection(&follow_ups, deadline) else { return };
+        let Some(replies) = self.call_on_same_connection(&follow_ups, route, deadline) else { return };
         for (result, reply) in results.into_iter().zip(replies) {
             // An unsent follow-up has changed nothing on the server, so the first result still holds.
             let is_unsent = reply.as_ref().is_err_and(|error| error.outcome() == Outcome::NotSent);
@@ -158,12 +169,17 @@ impl RedisSession {
 
     /// Calls the scripts over the last call's connection, since a new one could reach another server.
     /// `None` if that connection is closed, or the batch is empty.
-    fn call_on_same_connection(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Option<Replies> {
+    fn call_on_same_connection(
+        &mut self,
+        batch: &[LeaseOperation],
+        route: &mut CallRoute,
+        deadline: &Deadline,
+    ) -> Option<Replies> {
         let mut request = Request::about(batch.first()?.group.lease()).in_any_order();
         for operation in batch {
             request.add(&command(operation));
         }
-        let replies = self.connection.call_again(&request, deadline)?;
+        let replies = self.connection.call_again(route, &request, deadline)?;
         Some(self.read_replies(batch, replies))
     }
 }
