@@ -3,55 +3,40 @@
 //! It reaches one server, the primary that Sentinels name, or the nodes of a cluster, with or without TLS. It knows
 //! commands and replies, but no lease and no task: nothing in this folder imports from `election` or `runner`.
 //!
-//! [`Connection::call_and_wait`] finds the server for a request, connects if it has to, and follows redirects. A
-//! [`stream`] sends and receives bytes until the deadline, and [`resp`] turns them into values. Callers run scripts with
-//! `EVAL`, which [`digests`] shortens where it can.
+//! - [`endpoint`] knows the servers: URLs, a cluster's slots, and the primary that Sentinels name.
+//! - [`connect`] looks a server up, connects and logs in.
+//! - [`wire`] sends and receives bytes until the deadline, and turns them into values.
+//! - [`call`] sends requests, shortens their scripts to digests, and decides what is sent again.
 //!
 //! URLs, commands and values come from the `redis` crate. Its connections are not used: they limit each read instead of
 //! the whole call, send a command again whose outcome is unknown, and never recover from the loss of a cluster node.
 
 mod call;
-mod changes;
-mod cluster;
 mod connect;
 mod deadline;
-mod digests;
 mod endpoint;
 mod error;
 mod error_code;
-mod handshake;
-mod login;
-mod lookup;
-mod poller;
-mod primary;
-mod request;
-mod resp;
-mod sentinel;
-mod server;
 mod server_error;
-mod size_limit;
-mod stream;
 mod subscription;
 #[cfg(test)]
 pub(crate) mod tests;
-#[cfg(feature = "tls")]
-mod tls;
-mod url;
+mod wire;
 
 pub(crate) use call::attempt::Reply;
-pub(crate) use call::connection::Connection;
-pub(crate) use call::{CallRoute, Response};
 #[cfg(feature = "runner")]
-pub(crate) use changes::{Generation, ServerChanges};
-pub(crate) use cluster::slot;
+pub(crate) use call::changes::{Generation, ServerChanges};
+pub(crate) use call::connection::Connection;
+pub(crate) use call::request::Request;
+pub(crate) use call::{CallRoute, Response};
+pub(crate) use connect::lookup::{Lookups, Resolver};
 pub(crate) use deadline::{Deadline, Waker};
 pub(crate) use endpoint::Endpoint;
+pub(crate) use endpoint::cluster::slot;
+pub use endpoint::server::Credentials;
 pub(crate) use error::{CallError, ErrorClass, Outcome};
 pub(crate) use error_code::ErrorCode;
-pub(crate) use lookup::{Lookups, Resolver};
-pub(crate) use request::Request;
-pub use server::Credentials;
 pub(crate) use server_error::{Usage, shortened};
 pub(crate) use subscription::{PubSubEvent, Subscription};
 #[cfg(feature = "tls")]
-pub(crate) use tls::{Pem, TlsSettings};
+pub(crate) use wire::tls::{Pem, TlsSettings};

@@ -4,8 +4,12 @@
 //! [`Connection::complete`] joins the two. Nothing else resends.
 
 pub(super) mod attempt;
+pub(super) mod changes;
 pub(super) mod connection;
+pub(super) mod digests;
+pub(super) mod request;
 pub(super) mod resend;
+pub(super) mod size_limit;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,13 +18,13 @@ use redis::Cmd;
 
 use self::attempt::{Attempt, Reply, Route, fewer_replicas};
 use self::connection::{Connection, Sent};
+use self::request::{Pipeline, Request};
 use self::resend::{MAX_REDIRECTS, Next, Resends, Scope, decide};
-use crate::redis::cluster::Redirect;
-use crate::redis::deadline::Deadline;
-use crate::redis::endpoint::Topology;
-use crate::redis::error::CallError;
-use crate::redis::request::{Pipeline, Request};
-use crate::redis::server::Address;
+use super::deadline::Deadline;
+use super::endpoint::Topology;
+use super::endpoint::cluster::Redirect;
+use super::endpoint::server::Address;
+use super::error::CallError;
 
 /// How long to wait after TRYAGAIN: the keys of the slot are being moved one by one.
 const MOVING_PAUSE: Duration = Duration::from_millis(20);

@@ -1,30 +1,34 @@
 //! From what the user named to a connection that is ready for commands.
 
+pub(super) mod handshake;
+pub(super) mod login;
+pub(super) mod lookup;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, mem};
 
-use super::cluster::ClusterMap;
+use self::handshake::Handshake;
+use self::login::LoginHandle;
+#[cfg(feature = "tls")]
+use self::lookup::Lookup;
+use self::lookup::{Lookups, Names};
+use super::call::digests::SentScripts;
 use super::deadline::Deadline;
-use super::digests::SentScripts;
+use super::endpoint::cluster::ClusterMap;
+use super::endpoint::poller::Poller;
+use super::endpoint::primary::{PrimaryCandidate, Vote};
+use super::endpoint::sentinel::Sentinels;
+use super::endpoint::server::{Address, Credentials, Server};
 use super::endpoint::{Endpoint, Topology};
 #[cfg(feature = "tls")]
 use super::error::Misconfigured;
 use super::error::{CallError, ErrorClass, Outcome, failed, more_useful};
-use super::handshake::Handshake;
-use super::login::LoginHandle;
-#[cfg(feature = "tls")]
-use super::lookup::Lookup;
-use super::lookup::{Lookups, Names};
-use super::poller::Poller;
-use super::primary::{PrimaryCandidate, Vote};
-use super::sentinel::Sentinels;
-use super::server::{Address, Credentials, Server};
 use super::server_error::Usage;
-use super::stream::{Socket, Stream};
+use super::wire::stream::{Socket, Stream};
 #[cfg(feature = "tls")]
-use super::tls::Verification;
+use super::wire::tls::Verification;
 use crate::base::Instant;
 use crate::base::log;
 

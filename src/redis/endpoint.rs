@@ -1,5 +1,12 @@
 //! Which servers a program uses.
 
+pub(super) mod cluster;
+pub(super) mod poller;
+pub(super) mod primary;
+pub(super) mod sentinel;
+pub(super) mod server;
+pub(super) mod url;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -7,15 +14,15 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::cluster::ClusterMap;
-use super::digests::ScriptDigests;
-use super::login::Login;
-use super::lookup::Resolver;
-use super::sentinel::Sentinels;
-use super::server::{Address, Credentials, Server};
+use self::cluster::ClusterMap;
+use self::sentinel::Sentinels;
+use self::server::{Address, Credentials, Server};
+use self::url::{SENTINEL_PORT, Url, invalid};
+use super::call::digests::ScriptDigests;
+use super::connect::login::Login;
+use super::connect::lookup::Resolver;
 #[cfg(feature = "tls")]
-use super::tls::{TlsSettings, Verification};
-use super::url::{SENTINEL_PORT, Url, invalid};
+use super::wire::tls::{TlsSettings, Verification};
 #[cfg(feature = "tls")]
 use crate::base::log;
 

@@ -6,8 +6,8 @@ use std::io;
 use std::sync::Arc;
 
 use super::deadline::Deadline;
+use super::endpoint::server::Address;
 use super::error_code::ErrorCode;
-use super::server::Address;
 use crate::base::with_causes;
 
 /// The end of every error about a command that is refused for its size.

@@ -6,13 +6,13 @@ use std::time::Duration;
 use redis::{PushKind, Value, cmd};
 
 use super::call::connection::Connection;
-use super::cluster::slot;
+use super::connect::handshake::text;
 use super::connect::{Connected, Connector};
 use super::deadline::{Deadline, Waker};
+use super::endpoint::cluster::slot;
 use super::endpoint::{Endpoint, Topology};
 use super::error::{CallError, Outcome, failed};
 use super::error_code::ErrorCode;
-use super::handshake::text;
 use super::server_error::{Usage, classify};
 use crate::base::Instant;
 

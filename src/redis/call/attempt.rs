@@ -2,11 +2,11 @@
 
 use redis::Value;
 
-use crate::redis::cluster::Redirect;
-use crate::redis::digests::refuses_digest;
+use super::digests::refuses_digest;
+use crate::redis::endpoint::cluster::Redirect;
+use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, ErrorClass, Outcome};
 use crate::redis::error_code::ErrorCode;
-use crate::redis::server::Address;
 use crate::redis::server_error::classify;
 
 /// The reply to one command. An error reply of the server is an `Err`.

@@ -9,20 +9,20 @@ use super::attempt::{
     Attempt, RawReply, Reply, Route, is_denied, is_denied_unexecuted, is_logged_out, is_refused,
     is_wrong_node,
 };
+use super::changes::ChangeGuard;
+use super::request::Pipeline;
+use super::size_limit::{self, LOWEST_LIMIT};
 use crate::base::{Instant, log};
-use crate::redis::changes::ChangeGuard;
-use crate::redis::cluster::{ClusterMap, Redirect};
+use crate::redis::connect::lookup::Lookups;
 use crate::redis::connect::{Connected, Connector};
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::endpoint::Endpoint;
+use crate::redis::endpoint::cluster::{ClusterMap, Redirect};
+use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, ErrorClass, Misconfigured, Outcome, TOO_LARGE, failed};
 use crate::redis::error_code::ErrorCode;
-use crate::redis::lookup::Lookups;
-use crate::redis::request::Pipeline;
-use crate::redis::server::Address;
 use crate::redis::server_error::{Usage, classify};
-use crate::redis::size_limit::{self, LOWEST_LIMIT};
-use crate::redis::stream::Stream;
+use crate::redis::wire::stream::Stream;
 
 /// How many servers have a connection at once. Nodes that lie about others can cause no more.
 const MAX_SERVERS: usize = 64;

@@ -5,8 +5,8 @@
 use super::attempt::{
     Attempt, RawReply, Route, has_lost_login, is_denied_unexecuted, is_refused_digest, is_wrong_node,
 };
-use crate::redis::cluster::Redirect;
-use crate::redis::server::Address;
+use crate::redis::endpoint::cluster::Redirect;
+use crate::redis::endpoint::server::Address;
 
 /// How many redirects of one call are followed. One is usual, and two while a slot moves.
 pub(crate) const MAX_REDIRECTS: u32 = 5;

@@ -7,7 +7,7 @@ use servers::wait_until;
 use super::fake::{Fake, hello, nobody};
 use super::*;
 use crate::redis::call::resend::MAX_REDIRECTS;
-use crate::redis::lookup::Names;
+use crate::redis::connect::lookup::Names;
 
 /// A node that gives these replies to operations, and then that the group is vacant.
 fn node(replies: impl IntoIterator<Item = String, IntoIter: Send + 'static>) -> Fake {

@@ -13,9 +13,9 @@ use servers::cases;
 use super::values::{encode, mutated, value};
 use super::{Duration, Endpoint, ErrorClass, Outcome, USAGE, Value, bulk};
 use crate::base::Instant;
+use crate::redis::connect::handshake::Handshake;
 use crate::redis::deadline::{Deadline, Waker};
-use crate::redis::handshake::Handshake;
-use crate::redis::stream::{Socket, Stream};
+use crate::redis::wire::stream::{Socket, Stream};
 
 /// What a server may say to HELLO, SELECT and ROLE, or to other things that it took them for.
 fn greeting() -> impl Strategy<Value = Value> {

@@ -6,7 +6,7 @@ use proptest::sample::select;
 use servers::cases;
 
 use super::values::{NILS, encode, encoded, mutated, value, without_attributes};
-use crate::redis::resp::ReplyReader;
+use crate::redis::wire::resp::ReplyReader;
 
 const LONGEST_REPLY: usize = 64 << 10;
 

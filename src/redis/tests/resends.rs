@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicBool;
 use super::fake::hello;
 use super::*;
 use crate::base::locked;
-use crate::redis::changes::ServerChanges;
+use crate::redis::call::changes::ServerChanges;
 
 const COMMANDS: [&str; 3] = ["A", "B", "C"];
 

@@ -8,7 +8,7 @@ use rustls::{ServerConfig, ServerConnection, StreamOwned};
 use super::*;
 use crate::redis::Pem;
 use crate::redis::error::Misconfigured;
-use crate::redis::stream::{Socket, Stream};
+use crate::redis::wire::stream::{Socket, Stream};
 
 const PONG: &[u8] = b"+PONG\r\n";
 
@@ -44,7 +44,7 @@ fn connect<T: Send + 'static>(serve: impl FnOnce(Served) -> T + Send + 'static) 
     let tls =
         TlsSettings::default().with_ca(Pem::Text(certificate.pem().into())).expect("a good certificate");
     let socket = Socket::connect_tcp(address, &deadline(LONG)).expect("it listens");
-    let verification = crate::redis::tls::Verification::On { url_hosts: Vec::new() };
+    let verification = wire::tls::Verification::On { url_hosts: Vec::new() };
     (
         Stream::with_tls(tls.connect(socket, "127.0.0.1", &verification).expect("a handshake"), 64 << 10),
         server,

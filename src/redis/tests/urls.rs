@@ -7,8 +7,8 @@ use rustix::net::SocketAddrUnix;
 use servers::cases;
 
 use crate::redis::Endpoint;
-use crate::redis::server::{Address, Server};
-use crate::redis::url::Url;
+use crate::redis::endpoint::server::{Address, Server};
+use crate::redis::endpoint::url::Url;
 
 /// A part of every password here, which is part of nothing else.
 const SECRET: &str = "Zq9Xw";

@@ -22,12 +22,12 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use system::SystemAuthorities;
 use verifier::{Trust, Verifier, provider};
 
-use super::deadline::Deadline;
-use super::error::Misconfigured;
 use super::stream::Socket;
+use crate::redis::deadline::Deadline;
+use crate::redis::error::Misconfigured;
 
 /// A socket whose bytes are encrypted.
-pub(super) struct TlsStream {
+pub(in crate::redis) struct TlsStream {
     stream: StreamOwned<ClientConnection, Socket>,
     /// Whether we have a client certificate. With TLS 1.3, a server refuses it only after the handshake.
     has_certificate: bool,
@@ -48,7 +48,7 @@ pub(crate) struct TlsSettings {
 }
 
 /// How one connection checks the server's certificate.
-pub(super) enum Verification<'a> {
+pub(in crate::redis) enum Verification<'a> {
     Off,
     /// A server that was announced by its IP address may have a certificate for one of the URL's hosts instead.
     On {
@@ -73,7 +73,7 @@ impl TlsSettings {
     }
 
     /// Reads the files again for a new connection. What is bad or late leaves the last good version in use.
-    pub(super) fn renew(&self, deadline: &Deadline) {
+    pub(in crate::redis) fn renew(&self, deadline: &Deadline) {
         let has_work = self.client.as_ref().is_some_and(|client| client.has_file())
             || self.authorities.iter().any(|authorities| authorities.has_file())
             || self.system.get().is_some_and(SystemAuthorities::is_outdated);
@@ -96,7 +96,7 @@ impl TlsSettings {
     }
 
     /// Encrypts a connection to this host. With verification, call it once [`is_loaded`](Self::is_loaded).
-    pub(super) fn connect(
+    pub(in crate::redis) fn connect(
         &self,
         mut socket: Socket,
         host: &str,
@@ -126,17 +126,17 @@ impl TlsSettings {
     }
 
     /// Whether the user has named the certificates to trust.
-    pub(super) fn has_authorities(&self) -> bool {
+    pub(in crate::redis) fn has_authorities(&self) -> bool {
         !self.authorities.is_empty()
     }
 
     /// Whether the trusted authorities are known, so that connecting can do without reading files.
-    pub(super) fn is_loaded(&self) -> bool {
+    pub(in crate::redis) fn is_loaded(&self) -> bool {
         self.has_authorities() || self.system.get().is_some()
     }
 
     /// Reads the authorities that the system trusts. That takes as long as its files do.
-    pub(super) fn load(&self) -> Result<(), String> {
+    pub(in crate::redis) fn load(&self) -> Result<(), String> {
         self.system().map(drop)
     }
 
@@ -182,16 +182,16 @@ impl TlsSettings {
 }
 
 impl TlsStream {
-    pub(super) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+    pub(in crate::redis) fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
         let sent = self.stream.write_all(bytes).and_then(|()| self.stream.flush());
         sent.map_err(|error| explain(error, self.has_certificate))
     }
 
-    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+    pub(in crate::redis) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         self.stream.read(buffer).map_err(|error| explain(error, self.has_certificate))
     }
 
-    pub(super) fn socket(&mut self) -> &mut Socket {
+    pub(in crate::redis) fn socket(&mut self) -> &mut Socket {
         &mut self.stream.sock
     }
 }

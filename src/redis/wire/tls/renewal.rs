@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::base::{Instant, defer_on_this_thread, locked, log};
+use crate::redis::connect::lookup::{Lookup, Lookups};
 use crate::redis::deadline::Deadline;
-use crate::redis::lookup::{Lookup, Lookups};
 
 /// A connection waits for a read for at most a quarter of its time.
 const PARTS: usize = 4;

@@ -14,12 +14,12 @@ use std::{fmt, io, mem};
 use redis::{Value, cmd};
 use sha1::{Digest as _, Sha1};
 
-use super::deadline::Deadline;
-use super::error::CallError;
-use super::error_code::{ErrorCode, is_within_script};
-use super::server_error::{is_unknown_command, wording};
-use super::stream::Stream;
 use crate::base::{locked, log};
+use crate::redis::deadline::Deadline;
+use crate::redis::error::CallError;
+use crate::redis::error_code::{ErrorCode, is_within_script};
+use crate::redis::server_error::{is_unknown_command, wording};
+use crate::redis::wire::stream::Stream;
 
 /// How many scripts get a digest. Further ones are always sent in full.
 const MAX_SCRIPTS: usize = 256;
@@ -29,14 +29,14 @@ const MAX_PROBES: u32 = 3;
 const PROBE_WAIT: Duration = Duration::from_millis(20);
 
 /// A script's SHA-1 in hexadecimal digits.
-pub(super) type Digest = [u8; 40];
+pub(in crate::redis) type Digest = [u8; 40];
 
 /// A script's position among those that its endpoint knows.
 type ScriptNumber = usize;
 
 /// What one connection knows about scripts.
 #[derive(Debug)]
-pub(super) struct SentScripts {
+pub(in crate::redis) struct SentScripts {
     shared: Arc<ScriptDigests>,
     /// Those that it has sent in full.
     numbers: Vec<ScriptNumber>,
@@ -56,7 +56,7 @@ enum ProbeState {
 
 /// What the connections of one endpoint know about scripts.
 #[derive(Default)]
-pub(super) struct ScriptDigests(Mutex<KnownScripts>);
+pub(in crate::redis) struct ScriptDigests(Mutex<KnownScripts>);
 
 #[derive(Default)]
 struct KnownScripts {
@@ -67,12 +67,12 @@ struct KnownScripts {
 }
 
 impl SentScripts {
-    pub(super) fn new(shared: &Arc<ScriptDigests>) -> Self {
+    pub(in crate::redis) fn new(shared: &Arc<ScriptDigests>) -> Self {
         Self { shared: Arc::clone(shared), numbers: Vec::new(), has_digest: false, probe: ProbeState::None }
     }
 
     /// The digest to send in place of this script. With `None`, the script must be sent in full.
-    pub(super) fn shorten(&mut self, text: &[u8]) -> Option<Digest> {
+    pub(in crate::redis) fn shorten(&mut self, text: &[u8]) -> Option<Digest> {
         let mut known = locked(&self.shared.0);
         (known.failed_probes < MAX_PROBES).then_some(())?;
         let number = known.number_of(text)?;
@@ -88,7 +88,7 @@ impl SentScripts {
     }
 
     /// Learns from the results of the call in progress.
-    pub(super) fn note_results(&mut self, results: &[Result<Value, CallError>]) {
+    pub(in crate::redis) fn note_results(&mut self, results: &[Result<Value, CallError>]) {
         let has_digest = mem::take(&mut self.has_digest);
         for failure in results.iter().filter(|result| may_be_about_digests(result)) {
             // A probe would probably fail in the same way.
@@ -100,7 +100,7 @@ impl SentScripts {
     }
 
     /// Sends the probe if it is due, and does not wait for the reply. Proxies need the key to choose a server.
-    pub(super) fn send_probe(
+    pub(in crate::redis) fn send_probe(
         &mut self,
         stream: &mut Stream,
         key: &str,
@@ -117,7 +117,7 @@ impl SentScripts {
 
     /// Whether the stream can take the next call. It first waits briefly for the reply to a probe: a proxy may close the
     /// connection instead of answering, and a call that was already sent would then fail.
-    pub(super) fn is_usable(&mut self, stream: &mut Stream, deadline: &Deadline) -> bool {
+    pub(in crate::redis) fn is_usable(&mut self, stream: &mut Stream, deadline: &Deadline) -> bool {
         if self.probe == ProbeState::Sent {
             let reply = stream.receive(&deadline.share(4).at_most(PROBE_WAIT));
             if reply.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut) {
@@ -131,7 +131,11 @@ impl SentScripts {
     }
 
     /// Receives the reply to the probe, if that is still to come.
-    pub(super) fn receive_probe(&mut self, stream: &mut Stream, deadline: &Deadline) -> io::Result<()> {
+    pub(in crate::redis) fn receive_probe(
+        &mut self,
+        stream: &mut Stream,
+        deadline: &Deadline,
+    ) -> io::Result<()> {
         if self.probe == ProbeState::Sent { self.end_probe(stream.receive(deadline)) } else { Ok(()) }
     }
 
@@ -193,7 +197,7 @@ fn digest_of(text: &[u8]) -> Digest {
 
 /// Whether this reply refuses a digest, because the server has lost the script or the user the permission. Nothing has run
 /// then: an error within a script has other forms.
-pub(super) fn refuses_digest(reply: &Value) -> bool {
+pub(in crate::redis) fn refuses_digest(reply: &Value) -> bool {
     lacks_script(reply) || denies_evalsha(reply)
 }
 

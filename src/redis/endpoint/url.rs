@@ -13,7 +13,7 @@ use crate::base::os;
 /// Where servers listen unless a URL says otherwise.
 const PORT: u16 = 6379;
 /// Where Sentinels do.
-pub(super) const SENTINEL_PORT: u16 = 26379;
+pub(in crate::redis) const SENTINEL_PORT: u16 = 26379;
 /// The longest name that a host can have.
 const LONGEST_HOST: usize = 253;
 
@@ -21,7 +21,7 @@ const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
 
 /// What a URL names.
 #[derive(Clone, Debug)]
-pub(super) enum Url {
+pub(in crate::redis) enum Url {
     Server(Server),
     /// At least one node of a cluster.
     Cluster(Vec<Server>),
@@ -36,7 +36,7 @@ pub(super) enum Url {
 
 impl Url {
     /// Reads a URL of any form. The error quotes none of it, because a password may be in the wrong place.
-    pub(super) fn parse(url: &str) -> Result<Self, String> {
+    pub(in crate::redis) fn parse(url: &str) -> Result<Self, String> {
         Self::read(url, PORT).map_err(invalid)
     }
 
@@ -100,7 +100,7 @@ impl Url {
 
 impl Server {
     /// Reads the URL of one server, whose port is `port` unless the URL says otherwise.
-    pub(super) fn parse(url: &str, port: u16) -> Result<Self, String> {
+    pub(in crate::redis) fn parse(url: &str, port: u16) -> Result<Self, String> {
         match Url::read(url, port).map_err(invalid)? {
             Url::Server(server) => Ok(server),
             _ => {
@@ -233,7 +233,7 @@ fn names_port(host: &str) -> bool {
 
 impl Address {
     /// The address that a server told us, if it can be one.
-    pub(super) fn parse(host: &str, port: &str) -> Option<Self> {
+    pub(in crate::redis) fn parse(host: &str, port: &str) -> Option<Self> {
         let is_good = |c: char| c.is_ascii_alphanumeric() || ".-_:%".contains(c);
         let is_host = (1..=LONGEST_HOST).contains(&host.len()) && host.chars().all(is_good);
         let port = Some(port).filter(|port| port.bytes().all(|byte| byte.is_ascii_digit()))?;
@@ -243,7 +243,7 @@ impl Address {
 }
 
 /// The error for a URL. It never repeats any of it.
-pub(super) fn invalid(what: &str) -> String {
+pub(in crate::redis) fn invalid(what: &str) -> String {
     let socket = if os::HAS_UNIX_SOCKETS { "unix:///path/to/redis.sock?db=0, " } else { "" };
     format!(
         "the Redis URL {what}; a valid URL looks like redis://user:password@host:6379/0, \

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use crate::redis::server::Credentials;
+use crate::redis::endpoint::server::Credentials;
 
 #[derive(Default)]
 pub(super) struct UrlOptions {

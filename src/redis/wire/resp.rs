@@ -24,10 +24,10 @@ const SHORTEST_VALUE: usize = 3;
 const MAX_DEPTH: usize = 100;
 
 /// Somebody speaks TLS to us.
-pub(super) const TLS_RECORD: &str = "a TLS record, although this connection has no TLS";
+pub(in crate::redis) const TLS_RECORD: &str = "a TLS record, although this connection has no TLS";
 
 /// The reply is longer than the caller accepts.
-pub(super) const TOO_LONG: &str = "a reply longer than the limit";
+pub(in crate::redis) const TOO_LONG: &str = "a reply longer than the limit";
 const LENGTH_TOO_LARGE: &str = "a length above the limit";
 const MALFORMED: &str = "a malformed reply";
 
@@ -43,7 +43,7 @@ const ATTRIBUTE: u8 = b'|';
 
 /// Turns the bytes of one connection into values. The result does not depend on how the bytes were split.
 #[derive(Debug)]
-pub(super) struct ReplyReader {
+pub(in crate::redis) struct ReplyReader {
     bytes: Vec<u8>,
     /// Where the value that is being read begins. What is before it has been taken.
     begin: usize,
@@ -58,9 +58,9 @@ pub(super) struct ReplyReader {
     /// How many elements those still need.
     needed: usize,
     /// The longest value that is accepted, in bytes.
-    pub(super) longest: usize,
-    /// How deep the lists are that are [packed](super::Request::pack_lists_at).
-    pub(super) packed_depth: Option<usize>,
+    pub(in crate::redis) longest: usize,
+    /// How deep the lists are that are [packed](crate::redis::Request::pack_lists_at).
+    pub(in crate::redis) packed_depth: Option<usize>,
     /// The strings of the list that is being packed.
     packed: Vec<u8>,
 }
@@ -87,7 +87,7 @@ enum Element {
 
 impl ReplyReader {
     /// Accepts values of up to `longest` bytes.
-    pub(super) fn new(longest: usize) -> Self {
+    pub(in crate::redis) fn new(longest: usize) -> Self {
         Self {
             bytes: Vec::new(),
             begin: 0,
@@ -102,7 +102,7 @@ impl ReplyReader {
         }
     }
 
-    pub(super) fn add(&mut self, bytes: &[u8]) {
+    pub(in crate::redis) fn add(&mut self, bytes: &[u8]) {
         self.bytes.drain(..self.at);
         self.dropped += self.at - self.begin;
         self.searched = self.searched.saturating_sub(self.at);
@@ -112,19 +112,19 @@ impl ReplyReader {
     }
 
     /// How many bytes belong to no value that was taken.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::redis) fn len(&self) -> usize {
         self.dropped + self.bytes.len() - self.begin
     }
 
     /// Whether there are bytes that belong to no value that was taken.
-    pub(super) fn has_bytes(&self) -> bool {
+    pub(in crate::redis) fn has_bytes(&self) -> bool {
         self.len() > 0
     }
 
     /// Takes the next value, or `None` while it is incomplete.
     ///
     /// The error says what arrived instead of a value. Nothing after it can be understood.
-    pub(super) fn take(&mut self) -> Result<Option<Value>, &'static str> {
+    pub(in crate::redis) fn take(&mut self) -> Result<Option<Value>, &'static str> {
         loop {
             let mut complete = match self.element()? {
                 Element::Value(value) => Some(value),

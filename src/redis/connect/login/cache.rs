@@ -4,8 +4,8 @@
 use std::time::Duration;
 
 use crate::base::{Backoff, Instant};
+use crate::redis::endpoint::server::Credentials;
 use crate::redis::error::CallError;
-use crate::redis::server::Credentials;
 
 /// The pauses after refreshes that were early or have failed. A provider may create a user for each one.
 const BACKOFF: Backoff = Backoff::doubling(Duration::from_millis(100), Duration::from_secs(60));

@@ -5,9 +5,9 @@ use std::ops::Range;
 
 use redis::{Arg, Cmd};
 
-use super::cluster::slot;
 use super::digests::Digest;
 use super::size_limit::LOWEST_LIMIT;
+use crate::redis::endpoint::cluster::slot;
 
 /// Lets a node that is receiving a slot execute the next command.
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
@@ -15,12 +15,12 @@ const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
 /// Commands that are sent together. In a cluster, all their keys are in one slot.
 #[derive(Clone, Debug)]
 pub(crate) struct Request {
-    pub(super) key: Box<str>,
+    pub(in crate::redis) key: Box<str>,
     bytes: Vec<u8>,
     commands: Vec<CommandSpan>,
     is_ordered: bool,
-    pub(super) is_discarded_if_abandoned: bool,
-    pub(super) packed_depth: Option<usize>,
+    pub(in crate::redis) is_discarded_if_abandoned: bool,
+    pub(in crate::redis) packed_depth: Option<usize>,
 }
 
 /// Where a command is in the bytes of its request.
@@ -40,19 +40,19 @@ struct ScriptSpan {
 
 /// What one round trip sends of a request.
 #[derive(Clone, Copy)]
-pub(super) struct Pipeline<'a> {
-    pub(super) request: &'a Request,
+pub(in crate::redis) struct Pipeline<'a> {
+    pub(in crate::redis) request: &'a Request,
     /// The positions of the commands that are still to be executed.
-    pub(super) pending: &'a [usize],
+    pub(in crate::redis) pending: &'a [usize],
     /// Redis' `WAIT`, which is sent behind them.
-    pub(super) wait: Option<&'a Cmd>,
+    pub(in crate::redis) wait: Option<&'a Cmd>,
 }
 
 /// A pipeline as it is sent over one connection.
-pub(super) struct PackedPipeline<'a> {
-    pub(super) bytes: Cow<'a, [u8]>,
+pub(in crate::redis) struct PackedPipeline<'a> {
+    pub(in crate::redis) bytes: Cow<'a, [u8]>,
     /// Where each pending command begins.
-    pub(super) starts: Vec<usize>,
+    pub(in crate::redis) starts: Vec<usize>,
 }
 
 impl Request {
@@ -113,11 +113,11 @@ impl Request {
     }
 
     /// The positions of all its commands.
-    pub(super) fn positions(&self) -> Vec<usize> {
+    pub(in crate::redis) fn positions(&self) -> Vec<usize> {
         (0..self.len()).collect()
     }
 
-    pub(super) fn command(&self, position: usize) -> &[u8] {
+    pub(in crate::redis) fn command(&self, position: usize) -> &[u8] {
         &self.bytes[self.commands[position].whole.clone()]
     }
 
@@ -153,7 +153,7 @@ impl ScriptSpan {
 
 impl<'a> Pipeline<'a> {
     /// `shorten` may return a digest for a script. With `is_asking`, `ASKING` comes before each command.
-    pub(super) fn pack(
+    pub(in crate::redis) fn pack(
         self,
         is_asking: bool,
         mut shorten: impl FnMut(&[u8]) -> Option<Digest>,

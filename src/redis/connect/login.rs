@@ -14,11 +14,11 @@ use std::time::Duration;
 use std::{fmt, io, mem};
 
 use self::cache::{LoginCache, RefreshCause};
-use super::deadline::Deadline;
-use super::error::{CallError, ErrorClass};
 use super::lookup::{Lookups, RunningLookup};
-use super::server::Credentials;
 use crate::base::{Instant, caught, defer_on_this_thread, locked, log};
+use crate::redis::deadline::Deadline;
+use crate::redis::endpoint::server::Credentials;
+use crate::redis::error::{CallError, ErrorClass};
 
 const DOING: &str = "getting the credentials";
 
@@ -35,7 +35,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 const MAX_LOGINS: usize = 3;
 
 /// An endpoint's function for credentials, and what it has returned.
-pub(super) struct Login {
+pub(in crate::redis) struct Login {
     function: Box<dyn Fn() -> io::Result<Credentials> + Send + Sync>,
     state: Mutex<LoginState>,
 }
@@ -44,7 +44,7 @@ pub(super) struct Login {
 ///
 /// All handles together have no limit, since enough hung calls would then shut the store out for good.
 #[derive(Debug)]
-pub(super) struct LoginHandle {
+pub(in crate::redis) struct LoginHandle {
     login: Arc<Login>,
     /// Counts the refreshes that this handle has started.
     lookups: Lookups,
@@ -68,7 +68,9 @@ struct Refresh {
 }
 
 impl Login {
-    pub(super) fn new(function: impl Fn() -> io::Result<Credentials> + Send + Sync + 'static) -> Self {
+    pub(in crate::redis) fn new(
+        function: impl Fn() -> io::Result<Credentials> + Send + Sync + 'static,
+    ) -> Self {
         Self { function: Box::new(function), state: Mutex::default() }
     }
 
@@ -108,7 +110,7 @@ impl fmt::Debug for Login {
 }
 
 impl LoginHandle {
-    pub(super) fn new(login: &Arc<Login>, lookups: &Lookups) -> Self {
+    pub(in crate::redis) fn new(login: &Arc<Login>, lookups: &Lookups) -> Self {
         let mut state = locked(&login.state);
         // A program that has stopped everything while the function hangs starts afresh. So it gets either new credentials
         // or an error about the hang.
@@ -122,7 +124,7 @@ impl LoginHandle {
     /// Calls `log_in` with the present credentials, and again if the server refuses them and a refresh has others.
     ///
     /// `fall_back_at` is when to stop waiting for a refresh and try the last credentials.
-    pub(super) fn log_in<T>(
+    pub(in crate::redis) fn log_in<T>(
         &self,
         fall_back_at: &Deadline,
         deadline: &Deadline,
@@ -151,7 +153,7 @@ impl LoginHandle {
     }
 
     /// Whether other credentials have replaced these. It refreshes only credentials that have a lifetime.
-    pub(super) fn has_replaced(&self, old: &Credentials, deadline: &Deadline) -> bool {
+    pub(in crate::redis) fn has_replaced(&self, old: &Credentials, deadline: &Deadline) -> bool {
         if self.state().cache.has_lifetime() {
             self.current(deadline);
         }
@@ -159,7 +161,7 @@ impl LoginHandle {
     }
 
     /// Whether the function names another user by now. Fails if it does not answer in time.
-    pub(super) fn asks_for_other_user(
+    pub(in crate::redis) fn asks_for_other_user(
         &self,
         user: Option<&str>,
         deadline: &Deadline,
@@ -169,7 +171,7 @@ impl LoginHandle {
     }
 
     /// Whether the last credentials name another user.
-    pub(super) fn knows_other_user(&self, user: Option<&str>) -> bool {
+    pub(in crate::redis) fn knows_other_user(&self, user: Option<&str>) -> bool {
         self.state().cache.credentials().is_some_and(|last| last.user.as_deref() != user)
     }
 

@@ -17,9 +17,9 @@ const MAX_NAMED: usize = 64;
 
 /// What is known about a cluster. All connections of one endpoint share it.
 #[derive(Debug)]
-pub(super) struct ClusterMap {
+pub(in crate::redis) struct ClusterMap {
     /// Those that the user named; at least one.
-    pub(super) seeds: Vec<Address>,
+    pub(in crate::redis) seeds: Vec<Address>,
     learned: Mutex<Learned>,
 }
 
@@ -34,25 +34,25 @@ struct Learned {
 }
 
 impl ClusterMap {
-    pub(super) fn new(seeds: Vec<Address>) -> Self {
+    pub(in crate::redis) fn new(seeds: Vec<Address>) -> Self {
         Self { seeds, learned: Mutex::default() }
     }
 
-    pub(super) fn moves(&self, slot: u16) -> u64 {
+    pub(in crate::redis) fn moves(&self, slot: u16) -> u64 {
         locked(&self.learned).moves.get(&slot).copied().unwrap_or(0)
     }
 
     /// All known nodes. Each can say which one has a slot.
-    pub(super) fn nodes(&self) -> Vec<Address> {
+    pub(in crate::redis) fn nodes(&self) -> Vec<Address> {
         self.seeds.iter().chain(&locked(&self.learned).named).cloned().collect()
     }
 
     /// The node that has the slot, if it is known.
-    pub(super) fn node_of(&self, slot: u16) -> Option<Address> {
+    pub(in crate::redis) fn node_of(&self, slot: u16) -> Option<Address> {
         locked(&self.learned).slots.get(&slot).cloned()
     }
 
-    pub(super) fn learn(&self, slot: u16, node: &Address) {
+    pub(in crate::redis) fn learn(&self, slot: u16, node: &Address) {
         let mut learned = locked(&self.learned);
         let before = learned.slots.insert(slot, node.clone());
         let is_new = before.as_ref() != Some(node);
@@ -73,7 +73,7 @@ impl ClusterMap {
     }
 
     /// Forgets which slots a node has, for it may have lost them.
-    pub(super) fn forget_slots(&self, node: &Address) {
+    pub(in crate::redis) fn forget_slots(&self, node: &Address) {
         let Learned { slots, moves, .. } = &mut *locked(&self.learned);
         for (slot, _) in slots.extract_if(|_, other| other == node) {
             *moves.entry(slot).or_default() += 1;
@@ -81,7 +81,7 @@ impl ClusterMap {
     }
 
     /// Forgets a node that refuses us or does not belong to the cluster: its address may have been reused. Seeds stay.
-    pub(super) fn forget_node(&self, node: &Address) {
+    pub(in crate::redis) fn forget_node(&self, node: &Address) {
         self.forget_slots(node);
         locked(&self.learned).named.retain(|other| other != node);
     }
@@ -89,7 +89,7 @@ impl ClusterMap {
 
 /// Where to send a command that a node did not execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Redirect {
+pub(in crate::redis) enum Redirect {
     /// To the node that has the slot.
     Moved(Address),
     /// To the node that is receiving the slot, this once and after ASKING.
@@ -102,7 +102,7 @@ pub(super) enum Redirect {
 
 impl Redirect {
     /// Reads the error that the node `from` answered to a command about a key of `slot`.
-    pub(super) fn parse(error: &ServerError, slot: u16, from: &Address) -> Option<Self> {
+    pub(in crate::redis) fn parse(error: &ServerError, slot: u16, from: &Address) -> Option<Self> {
         match error.code() {
             "MOVED" => node(error.details()?, slot, from).map(Self::Moved),
             "ASK" => node(error.details()?, slot, from).map(Self::Ask),

@@ -10,7 +10,7 @@ use redis::{Cmd, ConnectionAddr, ConnectionInfo, cmd};
 use crate::base::os;
 
 /// Completes a sentence whose subject is the URL or the client.
-pub(super) const NO_UNIX_SOCKETS: &str =
+pub(in crate::redis) const NO_UNIX_SOCKETS: &str =
     "names a Unix socket, which is not supported on this system; connect over TCP with redis://";
 
 /// Without this minimum, a lifetime of zero would make every call fetch new credentials.
@@ -18,14 +18,14 @@ const SHORTEST_LIFETIME: Duration = Duration::from_millis(500);
 
 /// Where a server is.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Address {
+pub(in crate::redis) enum Address {
     Tcp { host: String, port: u16 },
     Unix(PathBuf),
 }
 
 impl Address {
     /// Whether its host has to be looked up.
-    pub(super) fn has_name(&self) -> bool {
+    pub(in crate::redis) fn has_name(&self) -> bool {
         matches!(self, Self::Tcp { host, .. } if host.parse::<IpAddr>().is_err())
     }
 }
@@ -45,9 +45,9 @@ impl fmt::Display for Address {
 /// The password is never shown: not by `Debug`, in an error or in a log.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Credentials {
-    pub(super) user: Option<String>,
-    pub(super) password: String,
-    pub(super) lifetime: Option<Duration>,
+    pub(in crate::redis) user: Option<String>,
+    pub(in crate::redis) password: String,
+    pub(in crate::redis) lifetime: Option<Duration>,
 }
 
 impl Credentials {
@@ -88,17 +88,17 @@ impl Credentials {
     }
 
     /// Whether the two are the same to a server, whatever their lifetimes.
-    pub(super) fn is_same_login(&self, other: &Self) -> bool {
+    pub(in crate::redis) fn is_same_login(&self, other: &Self) -> bool {
         self.user == other.user && self.password == other.password
     }
 
     /// Whether there is a user but no password. The user may then be a password, as in `redis://PASSWORD@HOST`.
-    pub(super) fn is_user_only(&self) -> bool {
+    pub(in crate::redis) fn is_user_only(&self) -> bool {
         self.user.is_some() && self.password.is_empty()
     }
 
     /// The `AUTH` command. It names a user only if there is one, because an old server takes the password alone.
-    pub(super) fn auth(&self) -> Cmd {
+    pub(in crate::redis) fn auth(&self) -> Cmd {
         cmd("AUTH").arg(&self.user).arg(&self.password).take()
     }
 }
@@ -112,18 +112,18 @@ impl fmt::Debug for Credentials {
 
 /// A server, and how to log in there.
 #[derive(Clone, Debug)]
-pub(super) struct Server {
-    pub(super) address: Address,
-    pub(super) credentials: Option<Credentials>,
-    pub(super) database: u32,
-    pub(super) tls: bool,
+pub(in crate::redis) struct Server {
+    pub(in crate::redis) address: Address,
+    pub(in crate::redis) credentials: Option<Credentials>,
+    pub(in crate::redis) database: u32,
+    pub(in crate::redis) tls: bool,
     /// Whether the user opted out of certificate verification.
-    pub(super) insecure: bool,
+    pub(in crate::redis) insecure: bool,
 }
 
 impl Server {
     /// Copies the `redis` crate's settings. The error completes a sentence whose subject is the URL or the client.
-    pub(super) fn from_info(info: &ConnectionInfo) -> Result<Self, &'static str> {
+    pub(in crate::redis) fn from_info(info: &ConnectionInfo) -> Result<Self, &'static str> {
         let address = match info.addr() {
             ConnectionAddr::TcpTls { .. } if cfg!(not(feature = "tls")) => {
                 return Err("asks for TLS, which needs the feature `tls` of this crate");

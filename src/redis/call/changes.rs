@@ -8,8 +8,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::cluster::{ClusterMap, slot};
-use super::endpoint::{Endpoint, Topology};
+use crate::redis::endpoint::cluster::{ClusterMap, slot};
+use crate::redis::endpoint::{Endpoint, Topology};
 
 /// A period in which some connections have reached the same servers.
 pub(crate) type Generation = u64;
@@ -64,7 +64,7 @@ pub(crate) struct ChangeGuard {
 }
 
 impl ChangeGuard {
-    pub(super) fn note_socket(&mut self, is_replacement: bool) {
+    pub(in crate::redis) fn note_socket(&mut self, is_replacement: bool) {
         if let Some(changes) = &self.changes {
             changes.begin_generation();
             is_replacement.then(|| changes.count_interruption());
@@ -73,12 +73,12 @@ impl ChangeGuard {
     }
 
     /// Whether another connection has begun a generation since the last call.
-    pub(super) fn is_behind(&mut self) -> bool {
+    pub(in crate::redis) fn is_behind(&mut self) -> bool {
         let now = self.changes.as_ref().map_or(0, |changes| changes.generation.load(Ordering::SeqCst));
         std::mem::replace(&mut self.last_seen, now) != now
     }
 
-    pub(super) fn refuses(&self) -> bool {
+    pub(in crate::redis) fn refuses(&self) -> bool {
         let pinned = self.changes.as_ref().zip(self.only_in.as_ref());
         pinned.is_some_and(|(changes, (key, generation))| changes.generation(key) != *generation)
     }

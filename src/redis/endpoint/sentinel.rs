@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
 
-use super::deadline::Deadline;
-use super::error::{CallError, ErrorClass, Outcome, more_useful};
-use super::handshake::{Handshake, field, text};
 use super::poller::Poller;
 use super::primary::{PrimaryCandidate, PrimaryTracker, Vote, candidates};
 use super::server::{Address, Server};
-use super::server_error::{is_unknown_command, shortened};
-use super::stream::Closer;
 use crate::base::{Instant, locked, log};
+use crate::redis::connect::handshake::{Handshake, field, text};
+use crate::redis::deadline::Deadline;
+use crate::redis::error::{CallError, ErrorClass, Outcome, more_useful};
+use crate::redis::server_error::{is_unknown_command, shortened};
+use crate::redis::wire::stream::Closer;
 
 /// How long a silent Sentinel is not asked if the others are enough: a failover pays for it once, and one that answers
 /// again is soon asked again.
@@ -22,11 +22,11 @@ const REST: Duration = Duration::from_secs(10);
 
 /// The Sentinels that watch one primary. All connections of one endpoint share them.
 #[derive(Debug)]
-pub(super) struct Sentinels {
+pub(in crate::redis) struct Sentinels {
     /// At least one.
     all: Vec<Sentinel>,
     /// Their name for the primary.
-    pub(super) primary: String,
+    pub(in crate::redis) primary: String,
     tracker: Mutex<PrimaryTracker>,
     /// One thread for each Sentinel, so that a silent one delays no other. The connections own them.
     pollers: Mutex<Weak<Vec<Poller>>>,
@@ -40,24 +40,24 @@ struct Sentinel {
 }
 
 impl Sentinels {
-    pub(super) fn new(sentinels: Vec<Server>, primary: String) -> Self {
+    pub(in crate::redis) fn new(sentinels: Vec<Server>, primary: String) -> Self {
         let tracker = Mutex::new(PrimaryTracker::new(sentinels.len()));
         let all = sentinels.into_iter().map(|server| Sentinel { server, silent_since: Mutex::default() });
         Self { all: all.collect(), primary, tracker, pollers: Mutex::default() }
     }
 
     /// How many there are.
-    pub(super) fn len(&self) -> usize {
+    pub(in crate::redis) fn len(&self) -> usize {
         self.all.len()
     }
 
     /// Closes this connection when its server is replaced.
-    pub(super) fn track(&self, server: &Address, connection: Closer) {
+    pub(in crate::redis) fn track(&self, server: &Address, connection: Closer) {
         locked(&self.tracker).track(server.clone(), connection);
     }
 
     /// The threads that poll the Sentinels. If none run, `start` starts one for each Sentinel, given its number.
-    pub(super) fn pollers(
+    pub(in crate::redis) fn pollers(
         &self,
         start: impl Fn(usize) -> io::Result<Poller>,
     ) -> io::Result<Arc<Vec<Poller>>> {
@@ -72,7 +72,7 @@ impl Sentinels {
 
     /// Asks each Sentinel by `ask` which server is the primary. Returns the most credible server first, and an error to
     /// report if there is no server.
-    pub(super) fn ask_all(
+    pub(in crate::redis) fn ask_all(
         &self,
         deadline: &Deadline,
         ask: impl Fn(&Server, &str, &Deadline) -> Result<Vote, CallError>,
@@ -93,12 +93,12 @@ impl Sentinels {
     }
 
     #[cfg(feature = "tls")]
-    pub(super) fn addresses(&self) -> impl Iterator<Item = &Address> {
+    pub(in crate::redis) fn addresses(&self) -> impl Iterator<Item = &Address> {
         self.all.iter().map(|sentinel| &sentinel.server.address)
     }
 
     /// Asks the Sentinel with this number, and closes the connections to a server that its answer replaces.
-    pub(super) fn ask_one(
+    pub(in crate::redis) fn ask_one(
         &self,
         number: usize,
         deadline: &Deadline,
@@ -159,7 +159,7 @@ impl Handshake<'_> {
     /// Logs in to a Sentinel, and asks it for the primary of this name and the epoch of its configuration.
     ///
     /// A Sentinel without a login of its own gets the servers' password only after it has answered `NOAUTH`.
-    pub(super) fn ask(&mut self, primary: &str) -> Result<Vote, CallError> {
+    pub(in crate::redis) fn ask(&mut self, primary: &str) -> Result<Vote, CallError> {
         let mut replies = self.send_questions(self.auth(), primary)?;
         if matches!(replies.last(), Some(Value::ServerError(error)) if error.code() == "NOAUTH") {
             const ADVICE: &str = "give the Sentinels' login as ?sentinel_username=USER&sentinel_password=PASSWORD \
@@ -179,7 +179,7 @@ impl Handshake<'_> {
     }
 
     /// Repeats [`ask`](Self::ask) on a connection that is logged in.
-    pub(super) fn ask_again(&mut self, primary: &str) -> Result<Vote, CallError> {
+    pub(in crate::redis) fn ask_again(&mut self, primary: &str) -> Result<Vote, CallError> {
         let replies = self.send_questions(None, primary)?;
         self.read_answers(replies, primary)
     }

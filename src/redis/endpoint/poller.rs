@@ -4,12 +4,12 @@ use std::io;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use super::deadline::{Deadline, Waker};
 use crate::base::{Instant, defer_on_this_thread, log};
+use crate::redis::deadline::{Deadline, Waker};
 
 /// A thread that polls. Dropping this interrupts the thread and joins it.
 #[derive(Debug)]
-pub(super) struct Poller {
+pub(in crate::redis) struct Poller {
     /// Ends every wait of the thread when it is shortened.
     end: Deadline,
     /// `None` once it is joined.
@@ -18,7 +18,7 @@ pub(super) struct Poller {
 
 impl Poller {
     /// Calls `poll` after `pause`, and again after each pause that it returns.
-    pub(super) fn start(
+    pub(in crate::redis) fn start(
         name: &str,
         mut pause: Duration,
         mut poll: impl FnMut(&Deadline) -> Duration + Send + 'static,

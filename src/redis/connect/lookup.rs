@@ -13,10 +13,10 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, Weak};
 use std::thread;
 use std::time::Duration;
 
-use super::deadline::Deadline;
-use super::error::CallError;
 use crate::base::os::{PairEnd, socket_pair};
 use crate::base::{Instant, locked, log};
+use crate::redis::deadline::Deadline;
+use crate::redis::error::CallError;
 
 /// A look-up that may fall back on an earlier result gets this part of the time left: the rest is for using that result.
 const PARTS: usize = 2;
@@ -44,7 +44,7 @@ impl Lookups {
     }
 
     /// Whether the two share their count.
-    pub(super) fn is(&self, other: &Self) -> bool {
+    pub(in crate::redis) fn is(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }
 
@@ -79,7 +79,7 @@ impl Drop for RunningGuard {
 
 /// One thing that is looked up again and again. At most one look-up runs, which clones share.
 #[derive(Clone, Debug)]
-pub(super) struct Lookup<T> {
+pub(in crate::redis) struct Lookup<T> {
     /// Stays here until somebody has waited for its end.
     running: Arc<Mutex<Option<Arc<RunningLookup<T>>>>>,
     lookups: Lookups,
@@ -87,7 +87,7 @@ pub(super) struct Lookup<T> {
 
 /// A function that runs on a thread of its own.
 #[derive(Debug)]
-pub(super) struct RunningLookup<T> {
+pub(in crate::redis) struct RunningLookup<T> {
     /// Becomes readable when the thread ends.
     ended: PairEnd,
     /// Stays empty if the thread panics.
@@ -103,7 +103,7 @@ struct Returned<T> {
 
 impl<T: Send + Sync + 'static> RunningLookup<T> {
     /// `thread` names the thread, and `doing` describes the look-up in errors.
-    pub(super) fn start(
+    pub(in crate::redis) fn start(
         thread: &str,
         doing: &str,
         lookups: &Lookups,
@@ -125,7 +125,7 @@ impl<T: Send + Sync + 'static> RunningLookup<T> {
     }
 
     /// Waits for the thread to end.
-    pub(super) fn wait(&self, doing: &str, deadline: &Deadline) -> Result<(), CallError> {
+    pub(in crate::redis) fn wait(&self, doing: &str, deadline: &Deadline) -> Result<(), CallError> {
         deadline.wait_readable(&self.ended).map_err(|error| match error.kind() {
             io::ErrorKind::TimedOut => CallError::too_slow(doing, deadline),
             _ => CallError::not_sent(format!("could not wait for {doing}")).with_source(error),
@@ -134,13 +134,13 @@ impl<T: Send + Sync + 'static> RunningLookup<T> {
 }
 
 impl<T: Clone + Send + Sync + 'static> Lookup<T> {
-    pub(super) fn new(lookups: &Lookups) -> Self {
+    pub(in crate::redis) fn new(lookups: &Lookups) -> Self {
         Self { running: Arc::default(), lookups: lookups.clone() }
     }
 
     /// What `function` returns. If a look-up runs already, this waits for that one: threads must not pile up behind one
     /// that is stuck.
-    pub(super) fn run(
+    pub(in crate::redis) fn run(
         &self,
         thread: &str,
         doing: &str,
@@ -174,7 +174,7 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
 
     /// Drops the result of a look-up that nobody has waited for to its end, so that the next call starts another.
     #[cfg(feature = "tls")]
-    pub(super) fn forget_late_result(&self) {
+    pub(in crate::redis) fn forget_late_result(&self) {
         self.forget_result_after(Duration::ZERO);
     }
 
@@ -184,7 +184,7 @@ impl<T: Clone + Send + Sync + 'static> Lookup<T> {
             .take_if(|running| running.result.get().is_some_and(|returned| returned.at.elapsed() >= age));
     }
 
-    pub(super) fn is_running(&self) -> bool {
+    pub(in crate::redis) fn is_running(&self) -> bool {
         locked(&self.running).as_ref().is_some_and(|running| running.result.get().is_none())
     }
 }
@@ -275,14 +275,14 @@ impl UsedName {
 
 /// The addresses of names, each with a look-up of its own.
 #[derive(Debug)]
-pub(super) struct Names {
+pub(in crate::redis) struct Names {
     resolver: Resolver,
     by_name: Mutex<HashMap<Name, Arc<UsedName>>>,
     lookups: Lookups,
 }
 
 impl Names {
-    pub(super) fn new(resolver: Resolver, lookups: &Lookups) -> Self {
+    pub(in crate::redis) fn new(resolver: Resolver, lookups: &Lookups) -> Self {
         Self { resolver, by_name: Mutex::default(), lookups: lookups.clone() }
     }
 
@@ -291,7 +291,7 @@ impl Names {
     ///
     /// The first attempt gives the look-up all of its time, and fails if it is late. The name may have moved since another
     /// connector looked it up, and the old server may still accept writes.
-    pub(super) fn addresses(
+    pub(in crate::redis) fn addresses(
         &self,
         host: &str,
         port: u16,
@@ -325,7 +325,7 @@ impl Names {
     }
 
     /// Waits for a look-up that was too late for [`addresses`](Self::addresses). `None` if there is none, or it fails.
-    pub(super) fn late_addresses(
+    pub(in crate::redis) fn late_addresses(
         &self,
         host: &str,
         port: u16,

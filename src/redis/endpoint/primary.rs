@@ -6,16 +6,16 @@
 use std::cmp::Reverse;
 
 use super::server::Address;
-use super::stream::Closer;
 use crate::base::Instant;
+use crate::redis::wire::stream::Closer;
 
 /// The server that one Sentinel calls the primary, and the epoch of that configuration.
-pub(super) type Vote = (Address, u64);
+pub(in crate::redis) type Vote = (Address, u64);
 
 /// A server that Sentinels call the primary.
 #[derive(Debug)]
-pub(super) struct PrimaryCandidate {
-    pub(super) address: Address,
+pub(in crate::redis) struct PrimaryCandidate {
+    pub(in crate::redis) address: Address,
     /// The newest configuration that names it; zero if no Sentinel says which.
     epoch: u64,
     /// How many Sentinels name it.
@@ -29,7 +29,7 @@ impl PrimaryCandidate {
 }
 
 /// The servers that these votes name, the most credible first: by epoch, then by votes, then in the votes' order.
-pub(super) fn candidates<'a>(votes: impl IntoIterator<Item = &'a Vote>) -> Vec<PrimaryCandidate> {
+pub(in crate::redis) fn candidates<'a>(votes: impl IntoIterator<Item = &'a Vote>) -> Vec<PrimaryCandidate> {
     let mut candidates = Vec::<PrimaryCandidate>::new();
     for (address, epoch) in votes {
         match candidates.iter_mut().find(|it| it.address == *address) {
@@ -43,24 +43,24 @@ pub(super) fn candidates<'a>(votes: impl IntoIterator<Item = &'a Vote>) -> Vec<P
 
 /// Closes the connections to a server once the Sentinels prefer another one.
 #[derive(Debug)]
-pub(super) struct PrimaryTracker {
+pub(in crate::redis) struct PrimaryTracker {
     /// For each Sentinel: when it was last asked, and its vote if it answered.
     votes: Vec<(Instant, Option<Vote>)>,
     connections: Vec<(Address, Closer)>,
 }
 
 impl PrimaryTracker {
-    pub(super) fn new(sentinels: usize) -> Self {
+    pub(in crate::redis) fn new(sentinels: usize) -> Self {
         Self { votes: vec![(Instant::from_nanos(0), None); sentinels], connections: Vec::new() }
     }
 
-    pub(super) fn track(&mut self, server: Address, connection: Closer) {
+    pub(in crate::redis) fn track(&mut self, server: Address, connection: Closer) {
         self.connections.retain(|(_, connection)| connection.is_open());
         self.connections.push((server, connection));
     }
 
     /// Whether any Sentinel answered when it was last asked.
-    pub(super) fn has_votes(&self) -> bool {
+    pub(in crate::redis) fn has_votes(&self) -> bool {
         self.votes.iter().any(|(_, vote)| vote.is_some())
     }
 
@@ -68,7 +68,7 @@ impl PrimaryTracker {
     ///
     /// Only a changed vote closes connections. Otherwise one Sentinel that insists on an unreachable server would close
     /// the working connections at every poll.
-    pub(super) fn record(
+    pub(in crate::redis) fn record(
         &mut self,
         sentinel: usize,
         asked_at: Instant,

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use redis::Value;
 
-use super::deadline::Deadline;
-use super::error::Misconfigured;
 use super::resp::{ReplyReader, TLS_RECORD};
 #[cfg(feature = "tls")]
 use super::tls::TlsStream;
 use crate::base::log;
 use crate::base::os::{self, AsFd, Connecting, Interest, OwnedFd};
+use crate::redis::deadline::Deadline;
+use crate::redis::error::Misconfigured;
 
 /// How long after a Unix socket's full backlog to try again: such a connect is refused instead of queued, and nothing
 /// says when there is room.
@@ -39,7 +39,7 @@ const READ_SIZE: usize = 16 << 10;
 const LONG_READ_SIZE: usize = 64 << 10;
 
 /// Connected to a server.
-pub(super) struct Stream {
+pub(in crate::redis) struct Stream {
     transport: Transport,
     replies: ReplyReader,
 }
@@ -52,36 +52,36 @@ enum Transport {
 
 impl Stream {
     /// Replies may have up to `longest_reply` bytes.
-    pub(super) fn new(socket: Socket, longest_reply: usize) -> Self {
+    pub(in crate::redis) fn new(socket: Socket, longest_reply: usize) -> Self {
         Self { transport: Transport::Plain(socket), replies: ReplyReader::new(longest_reply) }
     }
 
     #[cfg(feature = "tls")]
-    pub(super) fn with_tls(stream: TlsStream, longest_reply: usize) -> Self {
+    pub(in crate::redis) fn with_tls(stream: TlsStream, longest_reply: usize) -> Self {
         Self { transport: Transport::Tls(Box::new(stream)), replies: ReplyReader::new(longest_reply) }
     }
 
     /// Accepts longer replies, or shorter ones, from now on.
-    pub(super) fn accept_replies_up_to(&mut self, longest: usize) {
+    pub(in crate::redis) fn accept_replies_up_to(&mut self, longest: usize) {
         self.replies.longest = longest;
     }
 
-    /// From now on, [packs](super::Request::pack_lists_at) the lists at this depth.
-    pub(super) fn pack_lists_at(&mut self, depth: Option<usize>) {
+    /// From now on, [packs](crate::redis::Request::pack_lists_at) the lists at this depth.
+    pub(in crate::redis) fn pack_lists_at(&mut self, depth: Option<usize>) {
         self.replies.packed_depth = depth;
     }
 
     /// The address that a TCP connection was made to.
-    pub(super) fn peer(&mut self) -> Option<SocketAddr> {
+    pub(in crate::redis) fn peer(&mut self) -> Option<SocketAddr> {
         self.socket().peer
     }
 
-    pub(super) fn closer(&mut self) -> Closer {
+    pub(in crate::redis) fn closer(&mut self) -> Closer {
         Closer(Arc::downgrade(&self.socket().descriptor))
     }
 
     /// Sets whether the system discards undelivered bytes when the stream is dropped, or the process ends.
-    pub(super) fn discard_on_close(&mut self, discards: bool) {
+    pub(in crate::redis) fn discard_on_close(&mut self, discards: bool) {
         let socket = self.socket();
         // A Unix socket delivers at once.
         let Some(peer) = socket.peer else { return };
@@ -92,7 +92,11 @@ impl Stream {
     }
 
     /// Sends all of it. With an error comes how many bytes the system took: of zero bytes nothing can arrive.
-    pub(super) fn send(&mut self, bytes: &[u8], deadline: &Deadline) -> Result<(), (usize, io::Error)> {
+    pub(in crate::redis) fn send(
+        &mut self,
+        bytes: &[u8],
+        deadline: &Deadline,
+    ) -> Result<(), (usize, io::Error)> {
         self.socket().begin(deadline, true);
         let sent = match &mut self.transport {
             Transport::Plain(socket) => socket.write_all(bytes),
@@ -103,7 +107,7 @@ impl Stream {
     }
 
     /// The next reply. What the server pushes without being asked is skipped.
-    pub(super) fn receive(&mut self, deadline: &Deadline) -> io::Result<Value> {
+    pub(in crate::redis) fn receive(&mut self, deadline: &Deadline) -> io::Result<Value> {
         loop {
             match self.receive_any(deadline)? {
                 Value::Push { .. } => {}
@@ -113,7 +117,7 @@ impl Stream {
     }
 
     /// The next reply or push.
-    pub(super) fn receive_any(&mut self, deadline: &Deadline) -> io::Result<Value> {
+    pub(in crate::redis) fn receive_any(&mut self, deadline: &Deadline) -> io::Result<Value> {
         loop {
             match self.replies.take() {
                 Ok(Some(value)) => return Ok(value),
@@ -152,7 +156,7 @@ impl Stream {
     }
 
     /// Whether the connection can be used again: it is open, and nothing arrived that nobody asked for.
-    pub(super) fn is_idle(&mut self, deadline: &Deadline) -> bool {
+    pub(in crate::redis) fn is_idle(&mut self, deadline: &Deadline) -> bool {
         self.socket().begin(deadline, false);
         // Over TLS more arrives than replies, which this read skips.
         !self.replies.has_bytes()
@@ -177,7 +181,7 @@ impl Stream {
 
     /// How many writes the system was asked for.
     #[cfg(test)]
-    pub(super) fn writes(&mut self) -> usize {
+    pub(in crate::redis) fn writes(&mut self) -> usize {
         self.socket().writes
     }
 }
@@ -190,16 +194,16 @@ impl fmt::Debug for Stream {
 
 /// Closes a [`Stream`] from another thread, because its server is no longer the primary.
 #[derive(Debug, Default)]
-pub(super) struct Closer(Weak<Descriptor>);
+pub(in crate::redis) struct Closer(Weak<Descriptor>);
 
 impl Closer {
     /// Whether the stream still exists.
-    pub(super) fn is_open(&self) -> bool {
+    pub(in crate::redis) fn is_open(&self) -> bool {
         self.0.strong_count() > 0
     }
 
     /// Fails all further reads and writes of these streams, including those that wait now.
-    pub(super) fn close_all<'a>(closers: impl Iterator<Item = &'a Self>) {
+    pub(in crate::redis) fn close_all<'a>(closers: impl Iterator<Item = &'a Self>) {
         let descriptors: Vec<_> = closers.filter_map(|closer| closer.0.upgrade()).collect();
         // All are marked before any thread wakes: a leader that loses its subscription renews over another connection.
         for descriptor in &descriptors {
@@ -230,7 +234,7 @@ impl Descriptor {
 
 /// A socket whose reads and writes end by the deadline of the call that they belong to.
 #[derive(Debug)]
-pub(super) struct Socket {
+pub(in crate::redis) struct Socket {
     descriptor: Arc<Descriptor>,
     peer: Option<SocketAddr>,
     deadline: Deadline,
@@ -244,7 +248,7 @@ pub(super) struct Socket {
 
 impl Socket {
     /// Uses a descriptor that is connected and does not block.
-    pub(super) fn new(fd: OwnedFd, deadline: &Deadline) -> Self {
+    pub(in crate::redis) fn new(fd: OwnedFd, deadline: &Deadline) -> Self {
         Self {
             descriptor: Arc::new(Descriptor { fd, is_replaced: AtomicBool::new(false) }),
             peer: None,
@@ -256,7 +260,7 @@ impl Socket {
         }
     }
 
-    pub(super) fn connect_tcp(address: SocketAddr, deadline: &Deadline) -> io::Result<Self> {
+    pub(in crate::redis) fn connect_tcp(address: SocketAddr, deadline: &Deadline) -> io::Result<Self> {
         let fd = os::tcp_socket(address)?;
         // An idle connection would otherwise never notice that its server is gone.
         os::set_keepalive(&fd, KEEPALIVE_IDLE, KEEPALIVE_PROBING)?;
@@ -267,7 +271,7 @@ impl Socket {
         Ok(Self { peer: Some(address), ..Self::new(fd, deadline) })
     }
 
-    pub(super) fn connect_unix(path: &Path, deadline: &Deadline) -> io::Result<Self> {
+    pub(in crate::redis) fn connect_unix(path: &Path, deadline: &Deadline) -> io::Result<Self> {
         let fd = os::connect_unix(path, || deadline.pause(BACKLOG_PAUSE))?;
         Ok(Self::new(fd, deadline))
     }

@@ -8,21 +8,21 @@ use std::io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
 
 use redis::{ServerError, Value};
 
-use super::deadline::Deadline;
-use super::error_code::ErrorCode;
-use super::stream::Stream;
+use crate::redis::deadline::Deadline;
+use crate::redis::error_code::ErrorCode;
+use crate::redis::wire::stream::Stream;
 
 /// Neither setting can be lower than this many bytes.
-pub(super) const LOWEST_LIMIT: usize = 1 << 20;
+pub(in crate::redis) const LOWEST_LIMIT: usize = 1 << 20;
 
 /// Whether this reply refuses a command for its size.
-pub(super) fn is_refusal(error: &ServerError) -> bool {
+pub(in crate::redis) fn is_refusal(error: &ServerError) -> bool {
     ErrorCode::of(error) == ErrorCode::TooLarge
 }
 
 /// Whether the server answers a short PING, but refuses one that has this packed command as its arguments. If it can read
 /// them, it only replies that there are too many.
-pub(super) fn refuses(mut stream: Stream, command: &[u8], deadline: &Deadline) -> bool {
+pub(in crate::redis) fn refuses(mut stream: Stream, command: &[u8], deadline: &Deadline) -> bool {
     let Some(long_ping) = as_arguments_of_ping(command) else { return false };
     let mut call = |bytes: &[u8]| {
         stream.send(bytes, deadline).map_err(|(_, error)| error).and_then(|()| stream.receive(deadline))

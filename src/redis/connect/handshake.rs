@@ -5,39 +5,39 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use redis::{Cmd, ServerError, Value, cmd};
 
-use super::deadline::Deadline;
-use super::error::{CallError, ErrorClass, Outcome, failed, is_closed_by_peer};
-use super::error_code::ErrorCode;
-use super::server::{Address, Credentials, Server};
-use super::server_error::{
+use crate::base::log;
+use crate::redis::deadline::Deadline;
+use crate::redis::endpoint::server::{Address, Credentials, Server};
+use crate::redis::error::{CallError, ErrorClass, Outcome, failed, is_closed_by_peer};
+use crate::redis::error_code::ErrorCode;
+use crate::redis::server_error::{
     Rights, classify, is_hello_unsupported, is_login_refused, is_unknown_command, shortened,
 };
-use super::stream::Stream;
-use crate::base::log;
+use crate::redis::wire::stream::Stream;
 
 /// What the server shows for our connections in `CLIENT LIST`.
 const CLIENT_NAME: &str = "taskrunner";
 
 /// A new connection.
-pub(super) struct Handshake<'a> {
-    pub(super) stream: Stream,
-    pub(super) deadline: &'a Deadline,
-    pub(super) server: &'a Server,
+pub(in crate::redis) struct Handshake<'a> {
+    pub(in crate::redis) stream: Stream,
+    pub(in crate::redis) deadline: &'a Deadline,
+    pub(in crate::redis) server: &'a Server,
     /// What a Sentinel gets if it asks for a password and has none of its own.
-    pub(super) servers_login: Option<&'a Credentials>,
+    pub(in crate::redis) servers_login: Option<&'a Credentials>,
     /// Whether the server has to be a node of a cluster.
-    pub(super) is_cluster: bool,
+    pub(in crate::redis) is_cluster: bool,
     /// Whether it is a cluster's only seed, and so may be a sharded proxy that calls itself standalone. Among several
     /// nodes, a standalone server would have a lease of its own.
-    pub(super) may_be_proxy: bool,
-    pub(super) rights: &'static Rights,
+    pub(in crate::redis) may_be_proxy: bool,
+    pub(in crate::redis) rights: &'static Rights,
     /// Whether it was logged that a server does not say if it is a primary, or is taken for a proxy.
-    pub(super) has_warned_of_role: &'a AtomicBool,
+    pub(in crate::redis) has_warned_of_role: &'a AtomicBool,
 }
 
 impl Handshake<'_> {
     /// Makes the connection ready for commands, in one round trip if the server knows HELLO.
-    pub(super) fn log_in(mut self) -> Result<Stream, CallError> {
+    pub(in crate::redis) fn log_in(mut self) -> Result<Stream, CallError> {
         let database = self.server.database;
         let select = (database != 0).then(|| cmd("SELECT").arg(database).take());
         let commands: Vec<_> = [Some(self.hello())].into_iter().chain([select.clone()]).flatten().collect();
@@ -96,12 +96,12 @@ impl Handshake<'_> {
     }
 
     /// The command that logs in without HELLO, if there is a password.
-    pub(super) fn auth(&self) -> Option<Cmd> {
+    pub(in crate::redis) fn auth(&self) -> Option<Cmd> {
         self.server.credentials.as_ref().map(Credentials::auth)
     }
 
     /// Sends the commands in one write, and reads a reply to each.
-    pub(super) fn exchange(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, CallError> {
+    pub(in crate::redis) fn exchange(&mut self, commands: &[Cmd]) -> Result<Vec<Value>, CallError> {
         let mut bytes = Vec::new();
         for command in commands {
             command.write_packed_command(&mut bytes);
@@ -194,7 +194,7 @@ impl Handshake<'_> {
         }
     }
 
-    pub(super) fn expect_ok(
+    pub(in crate::redis) fn expect_ok(
         &self,
         command: &str,
         replies: impl Iterator<Item = Value>,
@@ -212,7 +212,7 @@ impl Handshake<'_> {
         Ok(())
     }
 
-    pub(super) fn refused(&self, command: &str, error: &ServerError) -> CallError {
+    pub(in crate::redis) fn refused(&self, command: &str, error: &ServerError) -> CallError {
         let (class, mut text) = classify(error, self.rights);
         let login = self.server.credentials.as_ref().or(self.servers_login);
         let code = ErrorCode::of(error);
@@ -234,13 +234,13 @@ impl Handshake<'_> {
         )
     }
 
-    pub(super) fn error(&self, class: ErrorClass, what: &str) -> CallError {
+    pub(in crate::redis) fn error(&self, class: ErrorClass, what: &str) -> CallError {
         CallError::new(Outcome::NotSent, class, format!("{} {what}", self.server.address))
     }
 }
 
 /// A field of a reply like HELLO's: a map, or a flat array in RESP2.
-pub(super) fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a str> {
+pub(in crate::redis) fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a str> {
     match reply {
         Value::Map(pairs) => {
             pairs.iter().find(|(key, _)| text(key) == Some(name)).and_then(|(_, value)| text(value))
@@ -254,7 +254,7 @@ pub(super) fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a str> {
 }
 
 /// The text of a string.
-pub(super) fn text(value: &Value) -> Option<&str> {
+pub(in crate::redis) fn text(value: &Value) -> Option<&str> {
     match value {
         Value::BulkString(bytes) => std::str::from_utf8(bytes).ok(),
         Value::SimpleString(text) => Some(text),
