@@ -10,6 +10,7 @@ mod coalescing;
 mod dead_letters;
 mod delays;
 mod fleet;
+mod floors;
 mod ledger;
 mod lockouts;
 mod readme;

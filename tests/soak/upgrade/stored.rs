@@ -1,4 +1,4 @@
-//! Stored schedules wait under a leader that does not know them, and then follow their policy for missed times.
+//! Stored schedules go on under a release that knows them. Under any other leader they wait, and then follow their policy for missed times.
 
 use std::ops::Range;
 use std::thread;
@@ -19,6 +19,26 @@ const POLICIES: [Missed; 3] = [Missed::Once, Missed::Skip, Missed::All];
 const EARLY_QUEUE: &str = "reports";
 /// Their schedules are set during the rollback. The release declares a schedule in the first, and the second is empty.
 const LATE_QUEUES: [&str; 2] = ["queue", "letters"];
+
+#[test]
+fn they_go_on_while_the_release_leads() -> TaskResult {
+    if is_skipped_unless(format() >= 11) {
+        return Ok(());
+    }
+    let rollback = Rollback::start()?;
+    let mut fleet = MixedGroup::new(&rollback.server.url());
+    let queues = [EARLY_QUEUE, LATE_QUEUES[1]];
+    let leader = rollback.lead()?;
+    fleet.add(Build::Released);
+    leader.stop(CAP)?;
+    rollback.set_schedules(LATE_QUEUES[1])?;
+    rollback.check_progress(&queues);
+
+    fleet.stop_oldest();
+    let _successor = rollback.runner()?;
+    rollback.check_progress(&queues);
+    Ok(())
+}
 
 #[test]
 fn they_wait_while_the_release_leads() -> TaskResult {
@@ -137,6 +157,22 @@ impl Rollback {
             self.client.set_schedule(Task::<String>::new("report").queue(queue), &name, schedule)?;
         }
         Ok(())
+    }
+
+    /// Waits for a new occurrence of each schedule. None may be repeated, and `Missed::All` may skip none.
+    fn check_progress(&self, queues: &[&str]) {
+        let from = now();
+        for queue in queues {
+            for policy in POLICIES {
+                wait_until(|| self.dispatches(queue, policy).iter().any(|task| task.due > from));
+                let all = self.dispatches(queue, policy);
+                let follows = |one: &Dispatch, next: &Dispatch| match policy {
+                    Missed::All => one.due + PERIOD_MS == next.due,
+                    Missed::Once | Missed::Skip => one.due < next.due,
+                };
+                assert!(all.is_sorted_by(follows), "{policy:?} in {queue:?}: {all:?}");
+            }
+        }
     }
 
     fn check(&self, waited: &Range<u64>) {
