@@ -64,7 +64,7 @@ impl Client {
     }
 
     /// Cancels those of about 50 tasks that wait in this client's queue and need no search, with a few round trips for all.
-    /// Adds their ids to `removed`, even if it then fails.
+    /// Adds their ids to `removed`, even if it then fails. It finishes no batch, so the caller can cancel the rest in order.
     #[cfg(feature = "cli")]
     pub(crate) fn remove_waiting(&self, ids: &[String], removed: &mut BTreeSet<String>) -> Result<(), Error> {
         self.with_session(|session| session.cancellations().remove_waiting(ids, removed))

@@ -3,6 +3,7 @@
 mod acl;
 mod bulk;
 mod cancel;
+mod cancel_order;
 mod capacity;
 mod clients;
 mod cluster;

@@ -264,10 +264,13 @@ fn tasks_in_any_state_are_cancelled_together_and_without_a_search() {
         let limited = dispatch_all(&client, &job().concurrency(1))?;
         let sent = job().prepare(&client).delay(HOUR).send_many(0..TASKS);
         let delayed = Vec::from_iter(sent.iter().flatten().map(|sent| sent.id().to_owned()));
+        // It stays open, so it adds no final task.
+        let mut batch = client.batch(job(), &0)?;
+        let members = (0..TASKS).map(|number| batch.add(job(), &number)).collect::<Result<_, _>>()?;
 
         let counter = CallCounter::new(server, &["settle/cancel", "delayed/look_up"]);
         let proxy_url = url_at(url, counter.relay.address.port());
-        for mut ids in [failing, requeued, waiting, limited, delayed] {
+        for mut ids in [failing, requeued, waiting, limited, delayed, members] {
             assert_eq!(client.cancel(&ids.pop().expect("an id"))?, Cancellation::Removed);
             let mut cancel = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
             let output =

@@ -6,6 +6,7 @@
 -- such task; or a cursor.
 -- With the cursor 'listed', any number of ids follow instead of the first one. It then removes the tasks that wait and need no
 -- search, until it has read 256 kB. It returns how many ids it has dealt with, and those that it has removed.
+-- The cursor 'early' is the same, but leaves the last listed member of each batch, so that no batch finishes.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/ids.lua"
@@ -16,6 +17,7 @@
 --#include "../limits/opened.lua"
 --#include "../limits/records.lua"
 --#include "../workflow/lifetimes.lua"
+--#include "../workflow/tags.lua"
 --#include "end.lua"
 --#include "places.lua"
 
@@ -82,15 +84,22 @@ local function look_up(wanted)
   return indexed and task_at(wanted, string.match(indexed, ' (%d+%-%d+)$'))
 end
 
-if cursor == 'listed' then
-  local examined, removed = 0, {}
+local function batch_of_task(task)
+  local fields = task.fields or queue.opened_limits.list_fields(task.id, task.record.fields)
+  return batch_of((tag_of(fields)))
+end
+
+if cursor == 'listed' or cursor == 'early' then
+  local examined, removed, last_members = 0, {}, {}
   while examined < #listed_ids and bytes_read < 262144 do
     examined = examined + 1
-    local wanted = listed_ids[examined]
-    local task = look_up(wanted)
+    local task = look_up(listed_ids[examined])
+    local batch = task and cursor == 'early' and batch_of_task(task)
+    -- This member stays for now, and so the previous one can go.
+    if batch then task, last_members[batch] = last_members[batch], task end
     if task and not task.is_running then
       endings.add(task)
-      removed[#removed + 1] = wanted
+      removed[#removed + 1] = task.id
     end
   end
   if removed[1] then endings.commit() end

@@ -11,7 +11,7 @@ use super::command::{eval_ending, is_awaited};
 use crate::base::log;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{Cancellation, DelayedMessage, queue_of_batch};
+use crate::runner::model::{Cancellation, DelayedMessage, Tag, queue_of_batch};
 use crate::runner::store::delayed::sets::is_for_other_queue;
 use crate::runner::store::inspect::find::score_in_id;
 use crate::runner::store::reply::{bytes, decode, malformed, parse_id};
@@ -27,6 +27,15 @@ const SCANNED_BYTES: usize = 4 << 20;
 /// The cancelled tasks and batches of a queue.
 pub(crate) struct CancellationStore<'a> {
     pub(in crate::runner::store) session: Session<'a>,
+}
+
+/// When tasks are removed, if they are part of a list of ids to cancel.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Removal {
+    InTurn,
+    /// Before ids that precede them. That must finish no batch, since one of those ids may cancel it, or finish another first.
+    /// So the last listed member of each batch stays, as do delayed members, which share no call anyway.
+    Early,
 }
 
 impl CancellationStore<'_> {
@@ -52,17 +61,19 @@ impl CancellationStore<'_> {
     }
 
     /// Removes those of these tasks that wait and need no search, and adds their ids to `removed`, even if it then fails.
-    /// They share their calls, so pass no more than about 50.
+    /// They share their calls, so pass no more than about 50. It [finishes no batch](Removal::Early).
     #[cfg(feature = "cli")]
     pub(crate) fn remove_waiting(
         &mut self,
         ids: &[String],
         removed: &mut BTreeSet<String>,
     ) -> Result<(), Error> {
-        let ids = BTreeSet::from_iter(ids.iter().map(String::as_str).filter(|id| is_id(id)));
+        let mut seen = BTreeSet::new();
+        let ids = Vec::from_iter(ids.iter().map(String::as_str).filter(|id| is_id(id) && seen.insert(*id)));
         let served = self.session.registry().with_registered_options()?;
         let mut session = self.session.for_queue(&served);
-        let result = unless_refused(session.cancellations().remove_without_search(&ids, removed));
+        let result =
+            unless_refused(session.cancellations().remove_without_search(&ids, Removal::Early, removed));
 
         if !removed.is_empty()
             && let Err(error) = session.endings().clean_up_for_client()
@@ -75,7 +86,8 @@ impl CancellationStore<'_> {
     /// Removes the waiting tasks to which their id or an index leads, and adds their ids to `removed`.
     fn remove_without_search(
         &mut self,
-        ids: &BTreeSet<&str>,
+        ids: &[&str],
+        removal: Removal,
         removed: &mut BTreeSet<String>,
     ) -> Result<(), CallError> {
         let Session { store, keys, .. } = self.session;
@@ -84,15 +96,17 @@ impl CancellationStore<'_> {
             let scores = Vec::from_iter(left.filter_map(|id| Some((*id, score_in_id(id)?))));
             let mut done = 0;
             while done < scores.len() {
-                done += self.remove_delayed(&keys.delayed_set(set), &scores[done..], removed)?.max(1);
+                done +=
+                    self.remove_delayed(&keys.delayed_set(set), &scores[done..], removal, removed)?.max(1);
             }
         }
 
+        let mode = if removal == Removal::Early { "early" } else { "listed" };
         let left = Vec::from_iter(ids.iter().filter(|id| !removed.contains(**id)));
         let mut done = 0;
         while done < left.len() {
             let mut eval = eval_ending(store, CANCEL, &[]);
-            eval.arg("").arg(keys.cancel_channel()).arg("listed").arg(&left[done..]);
+            eval.arg("").arg(keys.cancel_channel()).arg(mode).arg(&left[done..]);
             let (examined, found): (usize, Vec<String>) = self.session.query(&keys.stream, &eval)?;
             removed.extend(found);
             done += examined.max(1);
@@ -106,6 +120,7 @@ impl CancellationStore<'_> {
         &mut self,
         set: &str,
         scores: &[(&str, String)],
+        removal: Removal,
         removed: &mut BTreeSet<String>,
     ) -> Result<usize, CallError> {
         let store = self.session.store;
@@ -115,7 +130,8 @@ impl CancellationStore<'_> {
         let mut plain = Vec::new();
         for row in found {
             let (id, member): (String, Vec<u8>) = decode(row)?;
-            if is_for_other_queue(store, &member) {
+            let must_wait = removal == Removal::Early && is_in_batch(&member);
+            if must_wait || is_for_other_queue(store, &member) {
                 continue;
             }
             if !is_awaited(store, &member) {
@@ -142,7 +158,7 @@ impl CancellationStore<'_> {
         let may_be_delayed = parse_id(id).is_none();
         if may_be_delayed {
             let mut removed = BTreeSet::new();
-            unless_refused(self.remove_without_search(&[id].into(), &mut removed))?;
+            unless_refused(self.remove_without_search(&[id], Removal::InTurn, &mut removed))?;
             if !removed.is_empty() {
                 return Ok(Cancellation::Removed);
             }
@@ -234,6 +250,12 @@ impl CancellationStore<'_> {
 /// Ignores that the server has refused a shortcut. The search that follows may need fewer permissions, and reports its own errors.
 fn unless_refused(result: Result<(), CallError>) -> Result<(), CallError> {
     result.or_else(|error| if error.outcome() == Outcome::Refused { Ok(()) } else { Err(error) })
+}
+
+/// Whether this delayed task belongs to a batch.
+fn is_in_batch(member: &[u8]) -> bool {
+    let Ok(message) = DelayedMessage::parse(member) else { return false };
+    message.headers.get(Tag::HEADER).is_some_and(|tag| Tag::parse(tag).batch.is_some())
 }
 
 /// Whether a task can have this id, which rules out that of a batch. It then has no character that is special in a pattern.
