@@ -28,8 +28,8 @@ pub use standby::Standby;
 pub(crate) use {
     groups::GroupKeyList,
     monitoring::{
-        failed_shards, forget_records, has_shards, job_histories, job_statuses, machine_seen, read_roster,
-        recent_history,
+        forget_records, has_shards, job_histories, job_statuses, machine_seen, read_roster, recent_history,
+        shard_streaks,
     },
     roster::Roster,
     run_text::are_agents,

@@ -25,7 +25,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded};
 
 use super::model::{
-    Action, Answer, Error, ErrorKind, Group, HIGHEST_FLOOR, InstanceId, LeaseOperation, RelayedScript, look,
+    Action, Answer, EndReason, Error, ErrorKind, Group, HIGHEST_FLOOR, InstanceId, LeaseOperation, Reason,
+    RelayedScript, look,
 };
 use crate::base::{Instant, log};
 pub(crate) use common::CommonState;
@@ -338,13 +339,6 @@ impl Leadership {
     fn yield_to_fence(&self, fence: &str, highest: u64) -> Error {
         let token = self.token;
         let was_valid = self.is_valid();
-        match &self.shared.link {
-            // The driver must hear of the token before it notices the term's end, or it could release the lease first.
-            Some(link) if highest <= HIGHEST_FLOOR => (link.fence_ahead)(highest),
-            _ => self.step_down(),
-        }
-        self.shared.give_up(token);
-
         let cause = if highest > HIGHEST_FLOOR {
             describe_too_large(fence, highest)
         } else {
@@ -353,6 +347,17 @@ impl Leadership {
                  or from another group or shard; the next term gets a larger one"
             )
         };
+
+        if was_valid {
+            self.record_rejection(&cause);
+        }
+        match &self.shared.link {
+            // The driver must hear of the token before it notices the term's end, or it could release the lease first.
+            Some(link) if highest <= HIGHEST_FLOOR => (link.fence_ahead)(highest),
+            _ => self.step_down(),
+        }
+        self.shared.give_up(token);
+
         if was_valid {
             let group = self.group().map_or("test", Group::name);
             log::warn!(
@@ -360,6 +365,19 @@ impl Leadership {
             );
         }
         Error::fence_rejected(token, &cause)
+    }
+
+    /// Has the store count this term as rejected, so that a monitor can report a fence that does so again and again.
+    fn record_rejection(&self, cause: &str) {
+        let Some(link) = &self.shared.link else { return };
+        let operation = LeaseOperation {
+            id: link.id.clone(),
+            reason: Some(EndReason { name: Reason::SteppedDown.as_str(), error: cause.to_owned() }),
+            ..LeaseOperation::new(&link.group, Action::RecordRejection { token: self.token })
+        };
+        // Nobody waits for the answer. The release that follows reports what is wrong with the store.
+        let (done, _) = bounded(1);
+        (link.ask)(Box::new(operation), done);
     }
 
     /// Changes the term's heartbeat, unless the term has ended.

@@ -7,6 +7,7 @@
 
 mod crontabs;
 mod elections;
+mod fences;
 mod jobs;
 mod server;
 mod services;

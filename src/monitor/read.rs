@@ -153,7 +153,9 @@ impl Monitor {
         if group.status.kind == Some(GroupKind::Shards) {
             let found = inspect_shards(self.store(), name)?;
             group.unheld_since = locked(&self.unheld).note(name, &found, group.status.now);
-            group.failed_shards = records::failed_shards(self.store(), name, &found.shards)?;
+            let streaks = records::shard_streaks(self.store(), name, &found.shards)?;
+            group.failed_shards = streaks.failed;
+            group.rejected_shards = streaks.rejected;
             if found.members.is_empty() {
                 group.roster = records::read_roster(self.store(), &group.status.lease.key);
             }

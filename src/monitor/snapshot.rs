@@ -57,6 +57,7 @@ pub struct GroupSnapshot {
     /// Since when the monitor has seen the same shard without a holder, or no candidate. Redis keeps no time for that.
     pub(super) unheld_since: Option<SystemTime>,
     pub(super) failed_shards: Vec<(String, FailedTerms)>,
+    pub(super) rejected_shards: Vec<(String, FailedTerms)>,
     /// Read only if a sharded group has no members.
     pub(super) roster: Option<Roster>,
     pub(super) crontab: Option<CrontabRecord>,
@@ -78,6 +79,7 @@ impl GroupSnapshot {
             runs: Vec::new(),
             unheld_since: None,
             failed_shards: Vec::new(),
+            rejected_shards: Vec::new(),
             roster: None,
             crontab: None,
             machine_seen: None,

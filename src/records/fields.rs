@@ -38,6 +38,8 @@ fields! { of_group:
     METADATA_BY: String = "metadata_by",
     FAILURE: TermFailure = "failure",
     STREAK: FailedTerms = "streak",
+    /// The terms that a fence has rejected.
+    REJECTED: FailedTerms = "rejected",
     /// The terms that made the group unstable: `last` is when the latest term began, and `lasted` is their average.
     UNSTABLE: FailedTerms = "unstable",
     /// When the lease was last renewed, in Unix seconds. Only a group with runs has it.

@@ -143,14 +143,27 @@ pub(crate) fn forget_records(
     Ok(Some(records.iter().filter(|record| record.exists()).count()))
 }
 
-/// The shards whose terms have failed, by name. The jobs of a crontab are left out, since they record their runs.
-pub(crate) fn failed_shards(
+/// The shards whose terms have failed, and those whose terms a fence has rejected, by name.
+#[derive(Default)]
+pub(crate) struct ShardStreaks {
+    pub(crate) failed: Vec<(String, FailedTerms)>,
+    pub(crate) rejected: Vec<(String, FailedTerms)>,
+}
+
+/// The jobs of a crontab are left out, since they record their runs.
+pub(crate) fn shard_streaks(
     store: &impl LeaseStore,
     group: &str,
     shards: &[ShardInspection],
-) -> Result<Vec<(String, FailedTerms)>, Error> {
-    let (mut session, mut failed) = (lend_records(store)?, Vec::new());
-    let names = [fields::STREAK.name.into(), fields::SINCE.name.into(), fields::SCHEDULE.name.into()];
+) -> Result<ShardStreaks, Error> {
+    let mut session = lend_records(store)?;
+    let mut streaks = ShardStreaks::default();
+    let names = [
+        fields::STREAK.name.into(),
+        fields::REJECTED.name.into(),
+        fields::SINCE.name.into(),
+        fields::SCHEDULE.name.into(),
+    ];
     for shards in shards.chunks(BATCH) {
         let keys = Vec::from_iter(shards.iter().map(|shard| Group::term_of(&shard.key)));
         let records = session.read_hashes(&keys, &names);
@@ -158,9 +171,12 @@ pub(crate) fn failed_shards(
         for (shard, record) in shards.iter().zip(records) {
             if let (Some(terms), None) = (record.get(fields::STREAK), record.text(fields::SCHEDULE)) {
                 let leader_since = shard.leader.as_ref().and(record.get(fields::SINCE));
-                failed.push((shard.name.clone(), FailedTerms { leader_since, ..terms }));
+                streaks.failed.push((shard.name.clone(), FailedTerms { leader_since, ..terms }));
+            }
+            if let Some(terms) = record.get(fields::REJECTED) {
+                streaks.rejected.push((shard.name.clone(), terms));
             }
         }
     }
-    Ok(failed)
+    Ok(streaks)
 }

@@ -36,6 +36,7 @@ pub struct GroupStatus {
     /// The latest term whose job failed or hung. It stays after another instance has taken over.
     pub last_failure: Option<TermFailure>,
     pub(crate) failed_terms: Option<FailedTerms>,
+    pub(crate) rejected_terms: Option<FailedTerms>,
     pub(crate) unstable_terms: Option<FailedTerms>,
     /// How many terms have been recorded, which is the number of the latest.
     pub(crate) term_count: u64,
@@ -172,6 +173,7 @@ impl RawRecord {
             lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
             leader_since,
             failed_terms: self.get(fields::STREAK).map(|terms| FailedTerms { leader_since, ..terms }),
+            rejected_terms: self.get(fields::REJECTED),
             unstable_terms: self.get(fields::UNSTABLE),
             term_count: self.get(fields::TERMS).unwrap_or(0),
             is_strict: self.text(fields::REPLICAS).is_some(),

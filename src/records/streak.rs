@@ -4,6 +4,8 @@
 //! result, so a term counts as a success once it has lasted twice as long as the last one that failed: at least a minute, and at
 //! most an hour. So does a term that is released after it has outlasted that one by a minute, and one in which the leader of
 //! an election steps down.
+//!
+//! The field `rejected` has the same format, for the terms that a fence has rejected. Releasing the lease never deletes it.
 
 use std::time::{Duration, SystemTime};
 

@@ -38,9 +38,9 @@ pub enum Answer {
     /// To every action but an acquire: it had no effect, because nobody holds the lease.
     Vacant,
     /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
-    /// failure: a later term has begun.
+    /// failure or a rejection: a later term has begun.
     Outdated,
-    /// To a failure, a floor, or a request for a volunteer: it was recorded.
+    /// To a failure, a rejection, a floor, or a request for a volunteer: it was recorded.
     Recorded,
     /// To a request for a volunteer: a standby has connected, and the leader should make way for it.
     Volunteered,

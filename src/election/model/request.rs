@@ -18,7 +18,7 @@ pub struct LeaseOperation {
     /// to the ttl that it was won with.
     pub(crate) ttl: Duration,
     pub(crate) action: Action,
-    /// For a release or a failure: why the term ended.
+    /// For a release, a failure or a rejection: why the term ended.
     pub(crate) reason: Option<EndReason>,
     /// For a request for a volunteer: a key on the cluster node that the leader cannot reach.
     pub(crate) unreachable_key: Option<Box<str>>,
@@ -112,6 +112,8 @@ pub(crate) enum Action {
     RaiseFloor { floor: u64 },
     /// Record why the term with this token has failed, unless a later one has begun.
     RecordFailure { token: u64 },
+    /// Record that a fence has rejected the term with this token, unless a later one has begun.
+    RecordRejection { token: u64 },
     /// Ask whether a standby can connect, since the job of this term has been locked out for as long as `lasted`.
     SeekVolunteer { token: u64, lasted: Duration },
     /// Call a script for a job whose own connection has failed.

@@ -5,7 +5,7 @@
 //! Acquiring writes it with `- open`, and releasing fills in the time and the reason.
 //!
 //! A term that fails gets its reason at once. The latest such term is also in the field `failure`, as `TOKEN TIME HOLDER`, a
-//! newline and the error. Shards have only that field and `streak`.
+//! newline and the error. Shards have only that field, `streak` and `rejected`.
 
 use crate::lua::constants::RING_SIZE;
 

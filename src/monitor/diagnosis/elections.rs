@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::streaks::failing_terms;
-use super::{jobs, services};
+use super::{fences, jobs, services};
 use crate::base::text::relative;
 use crate::election::{GroupKind, Reason, UNSTABLE_TERMS, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
@@ -29,11 +29,12 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     let has_machine = group.machine_seen.is_some_and(|at| check.age(at) < check.handover());
     let vacancy = leaderless(group).filter(|_| failing.is_none() && !has_machine);
     let unattended = jobs::overdue(group).or(vacancy).filter(|_| !group.is_between_leaders(HANDOVER));
+    let of_work = jobs::failed(group, check)
+        .or(failing)
+        .or_else(|| unstable(group, check))
+        .or_else(|| services::restarting(group, check));
     let causes = [
-        jobs::failed(group, check)
-            .or(failing)
-            .or_else(|| unstable(group, check))
-            .or_else(|| services::restarting(group, check)),
+        fences::with_rejections(group, of_work, check),
         unattended,
         jobs::overrunning(group, check),
         jobs::leftovers(group),

@@ -1,7 +1,7 @@
 //! The problems of a sharded group.
 
-use super::crontabs;
 use super::streaks::failing_terms;
+use super::{crontabs, fences};
 use crate::base::text::{counted, excerpt};
 use crate::election::{ShardsInspection, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
@@ -29,6 +29,7 @@ pub(super) fn problems(
     let unheld = if found.members.is_empty() { deserted(group, check) } else { unheld(group, found) };
     failing_shards(group, check)
         .into_iter()
+        .chain(fences::rejected_shards(group, check))
         .chain(unheld)
         .chain(failing)
         .chain(crontabs::problems(group, found, all, check))

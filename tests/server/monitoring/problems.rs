@@ -2,6 +2,7 @@
 
 mod every;
 mod failing;
+mod fences;
 mod gone;
 mod groups;
 mod jobs;

@@ -120,7 +120,7 @@ impl SendQueue {
         let mut release_deadlines = BTreeMap::new();
         // `true` takes an operation. A failure is always queued before its release, so one pass is enough.
         let ready = self.waiting.extract_if(.., |queued| match queued.operation.action {
-            Action::RecordFailure { .. } => {
+            Action::RecordFailure { .. } | Action::RecordRejection { .. } => {
                 records_in_batch.insert(queued.election);
                 true
             }

@@ -131,6 +131,10 @@ impl GroupKeys {
             Action::Resign => Ok(self.ask_to_resign(id, server.now).into()),
             Action::RaiseFloor { floor } => Ok(self.raise_floor(floor, server.now).into()),
             Action::RecordFailure { token } => Ok(self.record_failure(operation, token).into()),
+            // Only a monitor reads streaks, so this store keeps none.
+            Action::RecordRejection { token } => {
+                Ok(self.term_of(id, token).map_or(Answer::Outdated, |_| Answer::Recorded).into())
+            }
             // A job needs no connection to this store, so it needs neither a volunteer nor a relay.
             Action::SeekVolunteer { .. } | Action::Relay => Ok(self.look(server.now).into()),
             // An announcement changes no key, and its script always gives this answer.

@@ -33,6 +33,7 @@ fn script_of(operation: &LeaseOperation) -> &'static str {
         (Action::Resign, _) => script!("resign.lua"),
         (Action::RaiseFloor { .. }, _) => script!("raise_floor.lua"),
         (Action::RecordFailure { .. }, _) => script!("record_failure.lua"),
+        (Action::RecordRejection { .. }, _) => script!("record_rejection.lua"),
         (Action::SeekVolunteer { .. }, _) => script!("seek_volunteer.lua"),
         (Action::Relay, _) => operation.relayed.as_ref().map_or("", |script| script.text),
 
@@ -94,6 +95,7 @@ fn script_call(script: &str, operation: &LeaseOperation) -> Cmd {
         Action::RecordFailure { token } => {
             command.arg(id).arg(token).arg(operation.reason_name()).arg(operation.error_text())
         }
+        Action::RecordRejection { token } => command.arg(id).arg(token).arg(operation.error_text()),
         Action::SeekVolunteer { token, lasted } => command
             .arg(token)
             .arg(millis(lasted))
@@ -166,13 +168,20 @@ fn parse_single_word(action: Action, word: &str) -> Option<Answer> {
     match (word, action) {
         ("handed", Action::Release { .. }) => Some(Answer::HandedOver),
         ("released", Action::Release { .. } | Action::Withdraw { .. }) => Some(Answer::Released),
-        ("recorded", Action::RecordFailure { .. } | Action::ForgetReplica { .. }) => Some(Answer::Recorded),
+        (
+            "recorded",
+            Action::RecordFailure { .. } | Action::RecordRejection { .. } | Action::ForgetReplica { .. },
+        ) => Some(Answer::Recorded),
         ("recorded", Action::SeekVolunteer { .. } | Action::RaiseFloor { .. }) => Some(Answer::Recorded),
         ("volunteered", Action::SeekVolunteer { .. }) => Some(Answer::Volunteered),
         // The request arrived too late to apply.
-        ("ghost", Action::Acquire { .. } | Action::RecordFailure { .. } | Action::ForgetReplica { .. }) => {
-            Some(Answer::Outdated)
-        }
+        (
+            "ghost",
+            Action::Acquire { .. }
+            | Action::RecordRejection { .. }
+            | Action::RecordFailure { .. }
+            | Action::ForgetReplica { .. },
+        ) => Some(Answer::Outdated),
         // An acquire wins, parks or reserves a free lease, so it never reports one.
         ("vacant", Action::Acquire { .. }) => None,
         ("vacant", _) => Some(Answer::Vacant),

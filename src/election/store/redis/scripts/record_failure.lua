@@ -15,7 +15,7 @@ if refused then return refused end
 local term = redis.call('HMGET', term_key, 'token', 'holder', 'terms')
 if term[1] ~= token or term[2] ~= id then return {'ghost'} end
 local now = server_micros()
-extend_streak(term_key, now, message)
+extend_streak(term_key, 'streak', now, message)
 redis.call('HSET', term_key, 'failure', token .. ' ' .. digits(now) .. ' ' .. id .. '\n' .. message)
 
 -- The history gets the reason now, because a job that hangs prevents the release.
