@@ -39,6 +39,36 @@ const REPLICA_WAIT_PART: u32 = 8;
 /// It never waits longer than this, so that a win without a quorum can be released within the same call limit.
 const LONGEST_REPLICA_WAIT: Duration = Duration::from_secs(1);
 
+/// How strict mode treats an action.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum StrictRule {
+    /// It can grant leadership, so it waits for replicas.
+    NeedsQuorum,
+    /// It does not interrupt a term's sequence of renewals, unless it fails.
+    OnlyReads,
+    InterruptsRenewals,
+}
+
+impl StrictRule {
+    fn of(action: Action) -> Self {
+        match action {
+            Action::Acquire { .. } | Action::Renew { .. } => Self::NeedsQuorum,
+            Action::Look => Self::OnlyReads,
+            Action::Release { .. }
+            | Action::Resign
+            | Action::RaiseFloor { .. }
+            | Action::RecordFailure { .. }
+            | Action::RecordRejection { .. }
+            | Action::SeekVolunteer { .. }
+            | Action::Relay
+            | Action::Announce { .. }
+            | Action::Withdraw { .. }
+            | Action::ConfirmParked
+            | Action::ForgetReplica { .. } => Self::InterruptsRenewals,
+        }
+    }
+}
+
 /// How long a batch waits for its acknowledgements by replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReplicaWait {
@@ -67,7 +97,7 @@ impl ReplicaWait {
     /// The wait that one operation needs. `None` unless it is a strict acquire or renewal, and replicas are configured.
     fn for_operation(operation: &LeaseOperation) -> Option<Self> {
         let replicas = operation.strict?.quorum();
-        if replicas == 0 || !matches!(operation.action, Action::Acquire { .. } | Action::Renew { .. }) {
+        if replicas == 0 || StrictRule::of(operation.action) != StrictRule::NeedsQuorum {
             return None;
         }
         let limit = (operation.ttl / REPLICA_WAIT_PART).min(LONGEST_REPLICA_WAIT);
@@ -146,8 +176,7 @@ impl StrictState {
         now: Instant,
     ) -> Evaluation {
         let Some(strict) = operation.strict else { return Evaluation::unchanged(reply) };
-        // A look only reads, so it needs no quorum and does not interrupt the sequence of renewals.
-        if operation.action == Action::Look && reply.is_ok() {
+        if StrictRule::of(operation.action) == StrictRule::OnlyReads && reply.is_ok() {
             return Evaluation::unchanged(reply);
         }
 
@@ -217,7 +246,14 @@ impl Evaluation {
             Answer::Held(_) if data_set.is_some() => {
                 Some(LeaseOperation { data_set, ..operation.followed_by(Action::ConfirmParked) })
             }
-            _ => None,
+            Answer::Released
+            | Answer::HandedOver
+            | Answer::Held(_)
+            | Answer::Vacant
+            | Answer::Outdated
+            | Answer::Recorded
+            | Answer::Volunteered
+            | Answer::Relayed(_) => None,
         };
         Self { result: Ok(answer), follow_up }
     }
@@ -239,7 +275,14 @@ impl Evaluation {
                 Self::done(Err(error.with_outcome(Outcome::Refused)))
             }
             // The other answers grant no leadership, so they need no quorum.
-            answer => Self::done(Ok(answer)),
+            Answer::Released
+            | Answer::HandedOver
+            | Answer::Held(_)
+            | Answer::Vacant
+            | Answer::Outdated
+            | Answer::Recorded
+            | Answer::Volunteered
+            | Answer::Relayed(_) => Self::done(Ok(reply.answer)),
         }
     }
 }

@@ -106,9 +106,25 @@ impl Following {
     ) -> Phase {
         let sent_at = request.sent_at;
         let meanwhile = mem::take(&mut self.meanwhile);
-        if request.action == Action::Look {
-            self.look_answered(sent_at, result, meanwhile, step);
-            return Phase::Following(self);
+        match request.action {
+            Action::Look => {
+                self.look_answered(sent_at, result, meanwhile, step);
+                return Phase::Following(self);
+            }
+            Action::Acquire { .. } => {}
+            // A follower awaits none of these. An answer that does not fit an attempt is reported below.
+            Action::Renew { .. }
+            | Action::Release { .. }
+            | Action::Resign
+            | Action::RaiseFloor { .. }
+            | Action::RecordFailure { .. }
+            | Action::RecordRejection { .. }
+            | Action::SeekVolunteer { .. }
+            | Action::Relay
+            | Action::Announce { .. }
+            | Action::Withdraw { .. }
+            | Action::ConfirmParked
+            | Action::ForgetReplica { .. } => {}
         }
 
         match result {
@@ -121,7 +137,16 @@ impl Following {
                 return Self::won(sent_at, token, meanwhile, step);
             }
             Ok(Answer::Held(lease)) => self.found_held(sent_at, lease, meanwhile, step),
-            Ok(answer) => self.attempt_failed(unexpected(&answer), step),
+            Ok(
+                answer @ (Answer::Renewed { .. }
+                | Answer::Released
+                | Answer::HandedOver
+                | Answer::Vacant
+                | Answer::Outdated
+                | Answer::Recorded
+                | Answer::Volunteered
+                | Answer::Relayed(_)),
+            ) => self.attempt_failed(unexpected(&answer), step),
             Err(error) => self.attempt_failed(error, step),
         }
         Phase::Following(self)

@@ -138,54 +138,58 @@ pub(super) fn explain_wrong_type(error: CallError, advice: String) -> CallError 
 pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<ScriptReply> {
     let Value::Array(items) = reply else { return None };
     let (word, rest) = items.split_first()?;
-    match (operation.action, text(word)?, rest) {
-        (Action::Acquire { floor, .. }, "won", [token, time, data_set @ ..]) => {
-            with_data_set_if_strict(operation, parse_win(token, time, floor)?, data_set)
-        }
-        (Action::Acquire { .. }, "parked", [holder, left, data_set @ ..]) if operation.strict.is_some() => {
-            let answer = parse_parked(operation, holder, left)?;
-            // A data set follows only if `ConfirmParked` must still record it, once replicas acknowledge the lease.
-            if data_set.is_empty() { Some(answer.into()) } else { with_data_set(answer, data_set) }
-        }
-        (Action::Renew { .. }, word @ ("renewed" | "resign"), [left, data_set @ ..]) => {
+    let word = text(word)?;
+    // An acquire wins, parks or reserves a free lease, so it never reports one.
+    let may_be_vacant = !matches!(operation.action, Action::Acquire { .. });
+    match (word, rest) {
+        ("held", details) => Some(parse_held(operation, details)?.into()),
+        ("vacant", []) if may_be_vacant => Some(Answer::Vacant.into()),
+        _ => parse_own_reply(operation, word, rest),
+    }
+}
+
+/// Parses a reply that only this action's script gives. "ghost" means that the request arrived too late to apply.
+fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Option<ScriptReply> {
+    let bare = |expected: &str, answer: Answer| {
+        (word == expected && rest.is_empty()).then(|| ScriptReply::from(answer))
+    };
+    match operation.action {
+        Action::Acquire { floor, .. } => match (word, rest) {
+            ("won", [token, time, data_set @ ..]) => {
+                with_data_set_if_strict(operation, parse_win(token, time, floor)?, data_set)
+            }
+            ("parked", [holder, left, data_set @ ..]) if operation.strict.is_some() => {
+                let answer = parse_parked(operation, holder, left)?;
+                // A data set follows only if `ConfirmParked` must still record it, once replicas acknowledge the lease.
+                if data_set.is_empty() { Some(answer.into()) } else { with_data_set(answer, data_set) }
+            }
+            _ => bare("ghost", Answer::Outdated),
+        },
+        Action::Renew { .. } => {
+            let ("renewed" | "resign", [left, data_set @ ..]) = (word, rest) else { return None };
             // "resign" is a renewal that also asks the leader to step down. `left` is the lease's time left before the
             // renewal. If somebody had removed the expiry, the full ttl stands in.
             let left = parse_remaining(left)?.unwrap_or(operation.ttl);
             with_data_set_if_strict(operation, Answer::Renewed { left, resign: word == "resign" }, data_set)
         }
-        (Action::Release { .. }, "released", [publish_error]) => {
-            warn_of_failed_publish(operation.group.name(), text(publish_error)?);
-            Some(Answer::Released.into())
+        Action::Release { .. } => match (word, rest) {
+            ("released", [publish_error]) => {
+                warn_of_failed_publish(operation.group.name(), text(publish_error)?);
+                Some(Answer::Released.into())
+            }
+            _ => bare("released", Answer::Released).or(bare("handed", Answer::HandedOver)),
+        },
+        Action::Withdraw { .. } => bare("released", Answer::Released),
+        Action::RaiseFloor { .. } => bare("recorded", Answer::Recorded),
+        Action::RecordFailure { .. } | Action::RecordRejection { .. } | Action::ForgetReplica { .. } => {
+            bare("recorded", Answer::Recorded).or(bare("ghost", Answer::Outdated))
         }
-        (_, "held", details) => Some(parse_held(operation, details)?.into()),
-        (action, word, []) => Some(parse_single_word(action, word)?.into()),
-        _ => None,
-    }
-}
-
-/// Parses a reply that has no details. `None` if this action's script never answers with this word.
-fn parse_single_word(action: Action, word: &str) -> Option<Answer> {
-    match (word, action) {
-        ("handed", Action::Release { .. }) => Some(Answer::HandedOver),
-        ("released", Action::Release { .. } | Action::Withdraw { .. }) => Some(Answer::Released),
-        (
-            "recorded",
-            Action::RecordFailure { .. } | Action::RecordRejection { .. } | Action::ForgetReplica { .. },
-        ) => Some(Answer::Recorded),
-        ("recorded", Action::SeekVolunteer { .. } | Action::RaiseFloor { .. }) => Some(Answer::Recorded),
-        ("volunteered", Action::SeekVolunteer { .. }) => Some(Answer::Volunteered),
-        // The request arrived too late to apply.
-        (
-            "ghost",
-            Action::Acquire { .. }
-            | Action::RecordRejection { .. }
-            | Action::RecordFailure { .. }
-            | Action::ForgetReplica { .. },
-        ) => Some(Answer::Outdated),
-        // An acquire wins, parks or reserves a free lease, so it never reports one.
-        ("vacant", Action::Acquire { .. }) => None,
-        ("vacant", _) => Some(Answer::Vacant),
-        _ => None,
+        Action::SeekVolunteer { .. } => {
+            bare("recorded", Answer::Recorded).or(bare("volunteered", Answer::Volunteered))
+        }
+        Action::Look | Action::Resign | Action::Relay | Action::Announce { .. } | Action::ConfirmParked => {
+            None
+        }
     }
 }
 
