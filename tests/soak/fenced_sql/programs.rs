@@ -1,10 +1,11 @@
 //! The page's program and script for Postgres.
 
-use std::env;
 use std::process::Command;
+use std::{env, fs};
 
 use harness::stalls::now_us;
 use harness::{Process, Server, wait_until};
+use rustix::process::Signal;
 
 use super::TASKRUNNER;
 use super::database::{Address, Connection, Database, Engine};
@@ -66,6 +67,30 @@ fn the_script_fails_on_a_larger_token_and_prints_it() {
     assert_eq!(rejected.exit_code(), 3);
     rejected.prints(&ahead.to_string());
     assert_eq!(connection.number(COUNT), Ok(2));
+}
+
+#[test]
+fn the_script_in_a_crontab_gets_a_new_token_on_a_lone_machine() {
+    let redis = Server::start();
+    let database = Database::create(Engine::Postgres);
+    let connection = database.address.connect();
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    fs::write(dir.path().join("invoice.sh"), guide::script()).expect("a temporary file");
+    // The job is due too often for its machine to stay out for one `--wait`.
+    fs::write(dir.path().join("crontab"), "@every 5s sh invoice.sh\n").expect("a temporary file");
+    let mut cron = command(TASKRUNNER, &redis, &database.address);
+    cron.args(["cron", "--group", GROUP, "crontab"]).current_dir(&dir);
+    let mut machine = Process::capture(&mut cron);
+    wait_until(|| connection.number(COUNT).expect("a count") > 0);
+
+    let present = now_us();
+    connection.run(&format!("UPDATE fences SET token = {present};"));
+    wait_until(|| connection.number(HIGHEST).expect("a token") > present);
+
+    machine.signal(Signal::TERM);
+    machine.wait();
+    let rejected = machine.printed().matches("the highest token is").count();
+    assert_eq!(rejected, 1, "the page promises a new token for the next run");
 }
 
 fn command(program: &str, redis: &Server, database: &Address) -> Command {
