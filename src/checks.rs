@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::base::Instant;
-use crate::election::model::{Answer, Error, Group, look, most_replicas};
+use crate::election::model::{Answer, Error, Group, keys, look, most_replicas};
 use crate::election::store::strict::recount_advice;
 use crate::election::store::{Listener, Probe, RedisStore, Session};
 use crate::records::fields;
@@ -317,7 +317,7 @@ fn strict_shard(probe: &mut Probe, group: &Group, deadline: &Deadline) -> Option
         return None;
     }
 
-    let names = probe.field(&Group::roster_of(group.lease()), &fields::SHARDS.name, deadline);
+    let names = probe.field(&keys::roster(group.lease()), &fields::SHARDS.name, deadline);
     let shard = if let Some(names) = names {
         group.shard(names.lines().find(|name| !name.is_empty())?)
     } else {

@@ -63,7 +63,7 @@ pub(crate) use elector::{EverySetup, GroupAddress, JobSignature, RetryBackoff};
 #[cfg(feature = "runner")]
 pub(crate) use leadership::is_connect_error;
 pub(crate) use leadership::{LockoutWatch, RunScope, Setback, is_record_inaccessible};
-pub(crate) use model::{Group, UNUSED, instance_name, parse_token};
+pub(crate) use model::{Group, UNUSED, instance_name, keys, parse_token};
 pub(crate) use shards::standbys_by_lease;
 
 // For `monitor`.

@@ -3,8 +3,9 @@
 mod answer;
 mod error;
 mod event;
+mod group;
 mod identity;
-mod key;
+pub(crate) mod keys;
 mod kind;
 mod measurements;
 pub(crate) mod names;
@@ -19,8 +20,9 @@ pub(crate) use answer::{Answer, HeldLease, PARKED_PREFIX, ScriptReply, StrictHol
 pub(crate) use error::UnfinishedJob;
 pub use error::{Error, ErrorKind, Operation, WorkResult};
 pub use event::{Demotion, Reason};
+pub(crate) use group::{Group, InstanceId, instance_name, name_in};
 pub(crate) use identity::Identity;
-pub(crate) use key::{Group, InstanceId, LEASE_PREFIX, digest, instance_name, name_in};
+pub(crate) use keys::digest;
 pub use kind::GroupKind;
 pub(crate) use measurements::Measurements;
 pub(crate) use options::{Options, Timing, ttl_for};

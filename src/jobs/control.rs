@@ -1,7 +1,7 @@
 //! Passes an operator's requests to a scheduled command.
 
 use crate::election::store::IntoLeaseStore;
-use crate::election::{Error, Group};
+use crate::election::{Error, Group, keys};
 use crate::records::groups::{names_of_job, read};
 use crate::records::store::lend_records;
 use crate::records::value::Update;
@@ -71,8 +71,8 @@ pub fn control_job(
     };
     set(&lease, &updates)?;
     // The instances of a crontab poll only its own record.
-    if let Some((crontab, _)) = crontab {
-        set(&Group::crontab_of(Group::new(crontab)?.lease()), &[fields::REQUESTED.set(now)])?;
+    if crontab.is_some() {
+        set(&keys::crontab(keys::group_of(&lease)), &[fields::REQUESTED.set(now)])?;
     }
     Ok(true)
 }

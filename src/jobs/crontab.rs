@@ -16,7 +16,7 @@ pub(crate) mod evidence;
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
-use crate::election::{Group, LeaseStore, instance_name};
+use crate::election::{LeaseStore, instance_name, keys};
 use crate::records::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, MachineState};
 use crate::records::fields;
 use crate::records::store::{RawRecord, lend_records};
@@ -73,7 +73,7 @@ impl<'a> JobMismatch<'a> {
 /// `None` if this sharded group is not a crontab, or if that cannot be read.
 pub(crate) fn read_crontab(store: &impl LeaseStore, lease: &str) -> Option<CrontabRecord> {
     let names = CrontabRecord::field_names(true);
-    let record = lend_records(store).ok()?.read_one(&Group::crontab_of(lease), &names, false).ok()?;
+    let record = lend_records(store).ok()?.read_one(&keys::crontab(lease), &names, false).ok()?;
     record.exists().then(|| CrontabRecord::parse(&record))
 }
 

@@ -3,7 +3,7 @@
 use super::handle::Monitor;
 use super::snapshot::GroupSnapshot;
 use crate::base::text::counted;
-use crate::election::{self, GroupKind};
+use crate::election::{self, GroupKind, keys};
 use crate::records;
 use crate::runner::diagnosis::action::QueueAction;
 use crate::runner::{Error, GroupOrphans};
@@ -37,7 +37,7 @@ impl Monitor {
         }
         // A job has no holder during a handover, such as after each failure.
         let lease = &group.status.lease.key;
-        if let Some((crontab, _)) = name.rsplit_once('/').filter(|_| lease.contains(":shard:")) {
+        if let Some((crontab, _)) = name.rsplit_once('/').filter(|_| keys::is_shard(lease)) {
             let live = election::inspect_shards(self.store(), crontab).map_err(Error::looked_up)?;
             if live.shards.iter().any(|shard| shard.key == *lease) {
                 return Err(in_use("a line in the crontab of a live instance"));

@@ -10,7 +10,7 @@ use super::snapshot::{GroupStatus, History};
 use super::store::{LeaseScan, RawRecord, RecordSession, lend_records};
 use crate::base::log;
 use crate::election::store::{IntoLeaseStore, LeaseStore};
-use crate::election::{Error, ErrorKind, Group, standbys_by_lease};
+use crate::election::{Error, ErrorKind, Group, keys, standbys_by_lease};
 use crate::redis::{CallError, ErrorCode};
 
 /// How many records are in memory at once. A record takes several times as much as the status that is made from it.
@@ -125,13 +125,12 @@ impl GroupKeyList {
         for part in leases.chunks(GROUPS_AT_ONCE) {
             self.read_part(&mut *session, part, &mut groups)?;
         }
-        for (lease, shards) in
-            self.0.shards.iter().filter(|(lease, all)| all.contains(&Group::crontab_of(lease)))
+        for (lease, shards) in self.0.shards.iter().filter(|(lease, all)| all.contains(&keys::crontab(lease)))
         {
             let shards = Vec::from_iter(shards.iter().cloned());
             // If these cannot be read, the group is listed as unreadable.
             let roster = Roster::read(&mut *session, lease).unwrap_or_default();
-            let members = session.read_hashes(&[Group::membership_of(lease)], &[fields::NAME.name.into()]);
+            let members = session.read_hashes(&[keys::membership(lease)], &[fields::NAME.name.into()]);
             let has_members = members.is_ok_and(|members| members.iter().any(RawRecord::exists));
             let orphans = orphaned_jobs(&mut *session, lease).unwrap_or_default();
             // While a crontab has instances, they hold all the jobs of their files.
@@ -189,7 +188,7 @@ impl GroupKeyList {
 
 /// The jobs of a crontab's newest file, if no machine has that file any more.
 fn orphaned_jobs(session: &mut dyn RecordSession, lease: &str) -> Option<BTreeSet<String>> {
-    let mut read = |names: Vec<String>| session.read_one(&Group::crontab_of(lease), &names, false).ok();
+    let mut read = |names: Vec<String>| session.read_one(&keys::crontab(lease), &names, false).ok();
     let record = read(fields::of_crontab())?;
     let newest = record.get(fields::EDITION)?.file;
     if record.get(fields::MACHINES)?.iter().any(|machine| machine.file == newest) {
@@ -276,7 +275,7 @@ pub(crate) fn names_of_job(
     crontab: &Group,
     name: &str,
 ) -> Option<Vec<CatalogEntry>> {
-    let record = session.read_one(&Group::crontab_of(crontab.lease()), &fields::of_catalog(), false).ok()?;
+    let record = session.read_one(&keys::crontab(crontab.lease()), &fields::of_catalog(), false).ok()?;
     let catalog = record.get(fields::CATALOG)?;
     let job = catalog.iter().find(|entry| entry.line.name == name)?.job;
     Some(catalog.into_iter().filter(|entry| entry.job == job).collect())

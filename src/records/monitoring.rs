@@ -10,7 +10,7 @@ use super::snapshot::{GroupStatus, History};
 use super::store::{RawRecord, lend_records};
 use super::streak::FailedTerms;
 use crate::election::store::{LeaseStore, RedisStore};
-use crate::election::{Error, Group, ShardInspection};
+use crate::election::{Error, Group, ShardInspection, keys};
 use crate::lua::constants::RING_SIZE;
 
 /// How many shards one pipeline reads.
@@ -110,8 +110,10 @@ pub(crate) fn read_roster(store: &impl LeaseStore, lease: &str) -> Option<Roster
 
 /// When a machine that has this job in its crontab was last heard of. `None` for any other group.
 pub(crate) fn machine_seen(store: &impl LeaseStore, job: &GroupStatus) -> Option<SystemTime> {
-    let (crontab, _) = job.lease.key.strip_prefix('{')?.split_once("}:shard:")?;
-    let roster = read_roster(store, crontab)?;
+    if !keys::is_shard(&job.lease.key) {
+        return None;
+    }
+    let roster = read_roster(store, keys::group_of(&job.lease.key))?;
     roster.has_job(job.label()).then_some(roster.seen)
 }
 
@@ -165,7 +167,7 @@ pub(crate) fn shard_streaks(
         fields::SCHEDULE.name.into(),
     ];
     for shards in shards.chunks(BATCH) {
-        let keys = Vec::from_iter(shards.iter().map(|shard| Group::term_of(&shard.key)));
+        let keys = Vec::from_iter(shards.iter().map(|shard| keys::term(&shard.key)));
         let records = session.read_hashes(&keys, &names);
         let records = records.map_err(|error| Error::reading("list the shards of", group, error))?;
         for (shard, record) in shards.iter().zip(records) {

@@ -4,7 +4,7 @@ use std::time::SystemTime;
 
 use super::fields;
 use super::store::{RawRecord, RecordSession};
-use crate::election::Group;
+use crate::election::keys;
 use crate::redis::CallError;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +18,7 @@ pub(crate) struct Roster {
 
 impl Roster {
     pub(super) fn read(session: &mut dyn RecordSession, lease: &str) -> Result<Option<Self>, CallError> {
-        let records = session.read_hashes(&[Group::roster_of(lease)], &fields::of_roster())?;
+        let records = session.read_hashes(&[keys::roster(lease)], &fields::of_roster())?;
         Ok(records.first().and_then(Self::parse))
     }
 

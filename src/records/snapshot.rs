@@ -11,7 +11,7 @@ use super::streak::FailedTerms;
 use super::value::Field;
 use crate::base::{MetricsText, between, since_epoch, unix_us};
 use crate::election::model::PARKED_PREFIX;
-use crate::election::{GroupKind, Inspection, Leader};
+use crate::election::{GroupKind, Inspection, Leader, keys};
 use crate::lua::constants::RING_SIZE;
 use crate::redis::shortened;
 
@@ -116,7 +116,7 @@ impl GroupStatus {
 
     /// The group of the crontab that has this job.
     pub(crate) fn crontab_name(&self) -> Option<&str> {
-        Some(self.label().rsplit_once('/').filter(|_| self.lease.key.contains(":shard:"))?.0)
+        Some(self.label().rsplit_once('/').filter(|_| keys::is_shard(&self.lease.key))?.0)
     }
 
     /// Whether this run has succeeded, and its background processes are still running.
@@ -211,7 +211,7 @@ impl RawRecord {
             Vec::from_iter(self.recent(fields::TERMS).filter_map(|it| self.get(fields::term(it))));
         terms.iter_mut().filter(|it| Some(it.token) == self.current_token()).for_each(|it| it.end = None);
         // Older versions leave only their latest term. So do shards, which record no reason for its end.
-        if let Some(latest) = self.latest_term().filter(|term| term.end.is_none() || !key.contains(":shard:"))
+        if let Some(latest) = self.latest_term().filter(|term| term.end.is_none() || !keys::is_shard(key))
             && terms.first().is_none_or(|newest| newest.token != latest.token)
         {
             terms.insert(0, latest);

@@ -7,7 +7,7 @@ use crate::base::text::span;
 use crate::base::{Instant, escape_controls};
 use crate::cli::args::ResignOptions;
 use crate::cli::output::{CliError, print, usage};
-use crate::election::{Error, GroupKind, Inspection, inspect, instance_name, resign, resign_to};
+use crate::election::{Error, GroupKind, Inspection, inspect, instance_name, keys, resign, resign_to};
 use crate::jobs::RunLog;
 use crate::records::{GroupStatus, group_status};
 
@@ -33,7 +33,7 @@ pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
         successor.as_ref().map_or_else(|| resign(&store, group), |id| resign_to(&store, group, id))?;
     // Without an election of that name, it may be a sharded group or a job of a crontab.
     let status = asked.is_none().then(|| group_status(&store, group).ok()).flatten();
-    let job = status.as_ref().map(|status| &status.lease).filter(|lease| lease.key.contains(":shard:"));
+    let job = status.as_ref().map(|status| &status.lease).filter(|lease| keys::is_shard(&lease.key));
     if let Some(Inspection { key, leader: Some(leader), .. }) = job
         && let Some(token) = leader.token
     {

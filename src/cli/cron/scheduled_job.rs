@@ -138,7 +138,7 @@ impl ScheduledJob {
         let history = self.history_for(&status)?;
         let mut alias_records = Vec::new();
         for name in self.planner.aliases() {
-            alias_records.push(self.log.sibling(name)?.status()?);
+            alias_records.push(self.log.sibling(name).status()?);
         }
 
         self.decide(|planner| planner.lead(&status, &history, &alias_records))
@@ -171,7 +171,7 @@ impl ScheduledJob {
     /// Makes one of the Redis writes that the planner has decided on.
     fn write(&self, write: &Write) -> Result<(), Error> {
         match write {
-            Write::Adopt(name) => self.log.adopt(self.token, &self.log.sibling(name)?),
+            Write::Adopt(name) => self.log.adopt(self.token, &self.log.sibling(name)),
             Write::Pause(pause) => self.log.restore_pause(pause.since, pause.resumed_at),
             Write::Disagree { since, now, text } => self.log.disagree(*since, *now, text),
             Write::Declare => {

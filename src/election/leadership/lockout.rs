@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::Leadership;
 use crate::base::Instant;
-use crate::election::model::{Action, Answer, LeaseOperation};
+use crate::election::model::{Action, Answer, LeaseOperation, keys};
 use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome};
 
 /// How often a leader that is locked out asks for a volunteer.
@@ -91,8 +91,9 @@ fn seek_volunteer(
     let group = if group.is_shard() { &group.crontab_record() } else { group };
 
     // Every volunteer reaches the node with the group's own keys.
-    let key =
-        calls_in(cause).find_map(CallError::unreachable_key).filter(|key| !key.contains(group.hash_tag()));
+    let key = calls_in(cause)
+        .find_map(CallError::unreachable_key)
+        .filter(|key| keys::hash_tag(key) != group.hash_tag());
     let request = LeaseOperation {
         unreachable_key: key.map(Box::from),
         ..LeaseOperation::new(group, Action::SeekVolunteer { token: leadership.token(), lasted })

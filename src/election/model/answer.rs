@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use super::key::InstanceId;
+use super::group::InstanceId;
 use super::strictness::{CountedReplicas, DataSetId, Strictness};
 
 /// The value of a parked lease begins with this. The id of the instance that parked it follows.

@@ -2,7 +2,7 @@
 
 use super::PARKED_PREFIX;
 use super::error::Error;
-use super::key::InstanceId;
+use super::group::InstanceId;
 
 /// The longest instance name, in bytes. Every answer about the leader contains it.
 const LONGEST_NAME: usize = 256;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::key::{Group, InstanceId};
+use super::group::{Group, InstanceId};
 use super::rank::Rank;
 use super::strictness::{DataSetId, Strictness};
 

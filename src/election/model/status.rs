@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::answer::{Answer, HeldLease};
 use super::error::{Error, ErrorKind, Operation};
-use super::key::{Group, InstanceId, name_in};
+use super::group::{Group, InstanceId, name_in};
 use crate::base::Instant;
 use crate::redis::CallError;
 

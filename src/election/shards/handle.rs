@@ -320,7 +320,7 @@ impl Shards {
     /// [`Fence::by_lease`](crate::election::Fence::by_lease) needs the same tag.
     #[must_use]
     pub fn hash_tag(&self) -> &str {
-        self.runtime.group.lease()
+        self.runtime.group.hash_tag()
     }
 
     /// Sets whether to hold this shard only while no other instance will.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use super::RunLog;
-use crate::election::{Error, Group};
+use crate::election::{Error, keys};
 use crate::jobs::crontab::CrontabRecord;
 use crate::lua::constants::RING_SIZE;
 use crate::records::fields::*;
@@ -23,7 +23,7 @@ impl RunLog {
     #[doc(hidden)]
     pub fn read_crontab(&self, with_catalog: bool) -> Result<CrontabRecord, Error> {
         let record =
-            self.read(&Group::crontab_of(self.group.lease()), &CrontabRecord::field_names(with_catalog))?;
+            self.read(&keys::crontab(self.group.lease()), &CrontabRecord::field_names(with_catalog))?;
         Ok(CrontabRecord::parse(&record))
     }
 
@@ -34,7 +34,7 @@ impl RunLog {
         updates.push(FAILURES.set(record.failures.clone()));
         updates.extend(record.catalog.clone().map(|catalog| CATALOG.set(catalog)));
         updates.extend(record.loads.clone().map(|loads| LOADS.set(loads)));
-        let written = self.write(&Group::crontab_of(self.group.lease()), 0, Some(&record.revision), updates);
+        let written = self.write(&keys::crontab(self.group.lease()), 0, Some(&record.revision), updates);
         written.map_err(|error| self.write_error(error))
     }
 
@@ -45,15 +45,14 @@ impl RunLog {
         let updates = [LOCKED_OUT.set(String::new()), VOLUNTEER.set((now, id.to_owned()))];
         // Unlike a plain `HSET`, this works on a full server. The revision stays, so no other machine's write fails.
         let revision = self.read_crontab(false)?.revision;
-        let lease = Group::crontab_of(self.group.lease());
+        let lease = keys::crontab(self.group.lease());
         let written = self.call(|session| session.write(&lease, 0, &revision, &updates));
         written.map(drop).map_err(|error| self.write_error(error))
     }
 
     /// The log of another job of this job's crontab.
-    pub(crate) fn sibling(&self, name: &str) -> Result<Self, Error> {
-        let (crontab, _) = self.group.name().rsplit_once('/').unwrap_or_default();
-        Ok(Self { session: Arc::clone(&self.session), group: Group::new(crontab)?.shard(name) })
+    pub(crate) fn sibling(&self, name: &str) -> Self {
+        Self { session: Arc::clone(&self.session), group: self.group.sibling_job(name) }
     }
 
     /// Moves here the record that this job has under another name. It is safe to repeat after an error.

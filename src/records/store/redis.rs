@@ -10,7 +10,7 @@ use redis::{Cmd, FromRedisValue, ToRedisArgs, Value, cmd};
 use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::base::{Instant, log};
 use crate::election::Leadership;
-use crate::election::model::{Group, LEASE_PREFIX, RelayedScript};
+use crate::election::model::{RelayedScript, keys};
 use crate::lua::lua;
 use crate::records::fields::{NAME, STOPPED};
 use crate::redis::{
@@ -114,7 +114,7 @@ impl RecordQuery<'_> {
         let mut command = cmd("EVAL");
         command.arg(READ).arg(2 * leases.len());
         for lease in leases {
-            command.arg(lease).arg(Group::term_of(lease));
+            command.arg(lease).arg(keys::term(lease));
         }
         command.arg(self.arguments());
         command
@@ -193,7 +193,7 @@ impl RecordSession for RedisRecords {
     }
 
     fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError> {
-        self.call(lease, cmd("HSET").arg(Group::term_of(lease)).arg(fields))
+        self.call(lease, cmd("HSET").arg(keys::term(lease)).arg(fields))
     }
 
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError> {
@@ -203,8 +203,8 @@ impl RecordSession for RedisRecords {
 
     #[cfg(feature = "runner")]
     fn forget(&mut self, lease: &str) -> Result<bool, CallError> {
-        let mut keys = vec![lease.to_owned(), Group::term_of(lease)];
-        keys.extend(shard_records(lease).into_iter().filter(|_| !lease.starts_with('{')));
+        let mut keys = vec![lease.to_owned(), keys::term(lease)];
+        keys.extend(shard_records(lease).into_iter().filter(|_| !keys::is_shard(lease)));
         self.call(lease, cmd("EVAL").arg(FORGET).arg(keys.len()).arg(keys))
     }
 
@@ -297,19 +297,15 @@ impl RedisRecords {
             // SCAN has no key and is never redirected, so this finds the node for it.
             self.call::<Value>(route, cmd("PTTL").arg(route))?;
         }
-        let (pattern, mut cursor) = (format!("*{LEASE_PREFIX}*"), "0".to_owned());
+        let (pattern, mut cursor) = (keys::scan_pattern(), "0".to_owned());
         loop {
             scan.steps += 1;
             let keys: Vec<Vec<u8>>;
             (cursor, keys) =
                 self.call(route, cmd("SCAN").arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]))?;
-            for key in &keys {
-                if let Some(lease) = lease_of(key) {
-                    *scan.leases.entry(lease).or_default() |=
-                        key.ends_with(b":shards") || key.ends_with(b":roster");
-                } else if let Some((lease, shard)) = shard_of(key) {
-                    scan.shards.entry(lease).or_default().insert(shard);
-                }
+            let texts = keys.iter().filter_map(|key| str::from_utf8(key).ok());
+            for key in texts.filter_map(keys::recognize) {
+                scan.add(key);
             }
             if cursor == "0" {
                 return Ok(());
@@ -319,18 +315,18 @@ impl RedisRecords {
 
     /// For each primary, a key that it serves and that an election's ACL allows, and one of its ranges of slots.
     fn key_on_each_node(&mut self) -> Result<Vec<(String, RangeInclusive<i64>)>, CallError> {
-        let single = vec![(LEASE_PREFIX.to_owned(), 0..=16383)];
+        let single = vec![(keys::route(""), 0..=16383)];
         if !self.is_cluster {
             return Ok(single);
         }
         let mut ask = |key: &str| self.call::<Vec<Vec<Value>>>(key, cmd("CLUSTER").arg("SLOTS"));
-        let ranges = match ask(LEASE_PREFIX) {
+        let ranges = match ask(&keys::route("")) {
             // A sharded proxy has no such command, and scans all its shards itself.
             Err(error) if matches!(error.code(), Some(ErrorCode::UnknownCommand | ErrorCode::Generic)) => {
                 return Ok(single);
             }
             // That node may be down. The node of an unused slot is unknown, so this goes to any that answers.
-            Err(error) if error.outcome() != Outcome::Refused => ask("taskrunner:leader:any")?,
+            Err(error) if error.outcome() != Outcome::Refused => ask(&keys::route("any"))?,
             ranges => ranges?,
         };
         let mut nodes = BTreeMap::new();
@@ -342,7 +338,7 @@ impl RedisRecords {
                 _ => return Err(self.connection.unexpected_reply()),
             }
         }
-        let keys = (0..u32::MAX).map(|number| format!("{LEASE_PREFIX}{number}"));
+        let keys = (0..u32::MAX).map(|number| keys::route(&number.to_string()));
         let found = nodes.into_values().filter_map(|slots| {
             Some((keys.clone().find(|key| slots.contains(&i64::from(slot(key.as_bytes()))))?, slots))
         });
@@ -390,29 +386,11 @@ fn record_of(names: &[String], values: Vec<Option<String>>) -> RawRecord {
 
 fn script(text: &str, lease: &str) -> Cmd {
     let mut command = cmd("EVAL");
-    command.arg(text).arg(2).arg(lease).arg(Group::term_of(lease));
+    command.arg(text).arg(2).arg(lease).arg(keys::term(lease));
     command
 }
 
 /// A group's membership record and its roster.
 fn shard_records(lease: &str) -> [String; 2] {
-    [Group::membership_of(lease), Group::roster_of(lease)]
-}
-
-/// The lease keys of the group and the shard, if this is a shard's term key.
-fn shard_of(key: &[u8]) -> Option<(String, String)> {
-    let shard = str::from_utf8(key).ok()?.strip_suffix(":term")?;
-    let (lease, _) = shard.strip_prefix('{')?.split_once("}:shard:")?;
-    Some((lease.to_owned(), shard.to_owned()))
-}
-
-/// The lease key, if this is a group's lease, term, membership or roster key.
-fn lease_of(key: &[u8]) -> Option<String> {
-    let key = str::from_utf8(key).ok()?;
-    let lease = key
-        .strip_prefix('{')
-        .and_then(|key| ["}:term", "}:shards", "}:roster"].iter().find_map(|end| key.strip_suffix(end)))
-        .unwrap_or(key);
-    let hash = lease.strip_prefix(LEASE_PREFIX)?;
-    (hash.len() == 32 && hash.bytes().all(|byte| byte.is_ascii_alphanumeric())).then(|| lease.to_owned())
+    [keys::membership(lease), keys::roster(lease)]
 }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
 use crate::base::Instant;
+use crate::election::keys::ScannedKey;
 use crate::records::value::{Encode, Field, Parse};
 use crate::redis::CallError;
 
@@ -87,6 +88,22 @@ pub(crate) struct LeaseScan {
     pub(crate) missed: Vec<(String, CallError)>,
     /// How many requests it took: about one for every 1,000 keys.
     pub(crate) steps: u32,
+}
+
+impl LeaseScan {
+    pub(super) fn add(&mut self, key: ScannedKey<'_>) {
+        match key {
+            ScannedKey::Election { lease } => {
+                self.leases.entry(lease.to_owned()).or_default();
+            }
+            ScannedKey::Sharded { lease } => {
+                self.leases.insert(lease.to_owned(), true);
+            }
+            ScannedKey::Shard { group, shard } => {
+                self.shards.entry(group.to_owned()).or_default().insert(shard.to_owned());
+            }
+        }
+    }
 }
 
 /// A lease and fields of its term key, read atomically.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::steps::{self, ObservedRuns};
 use crate::base::{Instant, locked};
 use crate::election::store::Probe;
-use crate::election::{Group, RedisStore, RenewErrorPolicy};
+use crate::election::{RedisStore, RenewErrorPolicy, keys};
 use crate::redis::{CallError, ErrorCode};
 use crate::runner::{
     DelayedSet, Error, ErrorKind, Queue, QueueKeys, TaskRunner, beside, replication, unique_lock,
@@ -112,7 +112,7 @@ impl ScratchGroup {
         }
 
         let lease = self.runners[0].elector().key();
-        keys.extend([unique_lock(&steps::lock_name(&self.name)), lease.to_owned(), Group::term_of(lease)]);
+        keys.extend([unique_lock(&steps::lock_name(&self.name)), lease.to_owned(), keys::term(lease)]);
         keys
     }
 }

@@ -14,7 +14,7 @@ use crate::cli::dashboard::source::Source;
 use crate::cli::dashboard::text;
 use crate::cli::http::Response;
 use crate::cli::output::group_status;
-use crate::election::{GroupKind, Reason, instance_name};
+use crate::election::{GroupKind, Reason, instance_name, keys};
 use crate::records::{GroupStatus, RunOutcome, RunRecord, TermEnd, TermRecord, history};
 
 /// The narrowest bar, in percent of the timeline.
@@ -74,7 +74,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let queues = snapshot.groups.into_iter().flat_map(|group| group.queues.into_keys()).collect();
     let runs = history.runs.iter().map(|run| run_row(run, status.now)).collect();
     let is_running = status.last_run.as_ref().is_some_and(|run| run.outcome == RunOutcome::Running);
-    let (terms, is_shard) = (&terms[..], status.lease.key.contains(":shard:"));
+    let (terms, is_shard) = (&terms[..], keys::is_shard(&status.lease.key));
     Ok(render(
         "200 OK",
         &ElectionPage { frame, name, status, problems, queues, terms, lanes, runs, is_running, is_shard },

@@ -3,7 +3,7 @@
 //! All followers hear of a release on the group's *release channel*. The candidate that should lead next, the
 //! *successor*, hears of it a moment earlier on its *own channel*.
 
-use crate::election::model::{Group, parse_token};
+use crate::election::model::{Group, keys, parse_token};
 use crate::election::store::{Listener, ListenerEvent};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, PubSubEvent, Subscription, Waker};
 
@@ -64,12 +64,12 @@ fn is_refused_permanently(error: &CallError) -> bool {
 }
 
 fn release_channel(group: &Group) -> String {
-    format!("{}:wake", group.lease())
+    keys::release_channel(group.lease())
 }
 
 /// The channel on which this instance hears that it is the successor. `None` unless the listener is an elector's.
 fn own_channel(group: &Group) -> Option<String> {
-    Some(format!("{}:{}:wake", group.lease(), group.candidate()?))
+    Some(keys::successor_channel(group.lease(), group.candidate()?.as_str()))
 }
 
 /// Reads a message. `None` if it is not a notification of this group.

@@ -7,7 +7,7 @@ use redis::{Cmd, Value};
 
 use super::codec::explain_wrong_type;
 use crate::base::Instant;
-use crate::election::model::Group;
+use crate::election::model::{Group, keys};
 use crate::election::store::membership::{
     MemberEntry, MembershipReply, MembershipRequest, MembershipSession,
 };
@@ -24,7 +24,7 @@ impl MembershipSession for RedisMembership {
         request: &MembershipRequest,
         until: Instant,
     ) -> Result<MembershipReply, CallError> {
-        let key = Group::membership_of(group.lease());
+        let key = keys::membership(group.lease());
         let command = command(&key, group, request);
         let deadline = Deadline::new(until, &self.0.waker());
         let reply =
@@ -57,7 +57,7 @@ fn command(key: &str, group: &Group, request: &MembershipRequest) -> Cmd {
 
     let channel = changes_channel(group);
     // A write also updates the roster, which keeps the group's shard names after its last member has left.
-    let roster = Group::roster_of(group.lease());
+    let roster = keys::roster(group.lease());
     let keys = [key, roster.as_str()];
     command.arg(SCRIPT).arg(keys.len()).arg(&keys[..]);
 
@@ -75,7 +75,7 @@ fn command(key: &str, group: &Group, request: &MembershipRequest) -> Cmd {
 /// Members use the listener for release notifications, so this is the release channel of a pseudo-group.
 fn changes_channel(group: &Group) -> String {
     let pseudo_group = group.membership_changes();
-    format!("{}:wake", pseudo_group.lease())
+    keys::release_channel(pseudo_group.lease())
 }
 
 /// Parses the reply of `membership.lua`. `None` if it is invalid.

@@ -5,7 +5,7 @@ use redis::{Cmd, FromRedisValue, Value, cmd};
 use super::listener::RedisListener;
 use super::session::RedisSession;
 use super::{RedisStore, USAGE};
-use crate::election::model::{Error, Group};
+use crate::election::model::{Error, Group, keys};
 use crate::election::store::{LentSession, Listener, Session};
 use crate::redis::{CallError, Deadline, ErrorCode, Request};
 
@@ -60,7 +60,7 @@ impl Probe {
     #[cfg(feature = "runner")]
     pub(crate) fn uses_strict_mode(&mut self, lease: &str, deadline: &Deadline) -> Option<bool> {
         let (replicas,): (Option<String>,) =
-            self.call(lease, cmd("HMGET").arg(Group::term_of(lease)).arg("replicas"), deadline).ok()?;
+            self.call(lease, cmd("HMGET").arg(keys::term(lease)).arg("replicas"), deadline).ok()?;
         // A strict win writes this field, and any other win deletes it.
         Some(replicas.is_some())
     }
@@ -72,18 +72,14 @@ impl Probe {
         group: &Group,
         deadline: &Deadline,
     ) -> Result<(Vec<(String, String)>, String), CallError> {
-        // The script uses two scratch keys. They begin like the lease key and the term key, so that the same ACL rules
-        // apply. The hash tag `{lease}` puts both into the same slot of a cluster.
-        let lease = group.lease();
-        let keys = [format!("{lease}:check:{{{lease}}}"), format!("{{{lease}}}:check")];
+        let keys = keys::scratch(group.lease());
         self.call(group.lease(), cmd("EVAL").arg(CHECK).arg(keys.len()).arg(&keys), deadline)
     }
 
     /// Whether the server refuses a script whose keys are in two slots. That reveals a sharded proxy that claims to be
     /// a standalone server.
     pub(crate) fn refuses_two_slots(&mut self, group: &Group, deadline: &Deadline) -> bool {
-        // Different hash tags put the keys into different slots.
-        let keys = ["a", "b"].map(|tag| format!("{}:check:{{{tag}}}", group.lease()));
+        let keys = keys::in_two_slots(group.lease());
         let reply = self.call::<Value>(
             group.lease(),
             cmd("EVAL").arg("return 1").arg(keys.len()).arg(&keys),

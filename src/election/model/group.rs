@@ -1,7 +1,4 @@
-//! The Redis keys of a group, and the ids of instances.
-//!
-//! Redis Cluster places a key by its *hash tag*, the part in braces. A script can use only keys of one slot, so a group's
-//! other keys have its lease key as their tag.
+//! A group, and the ids of its instances.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,13 +6,11 @@ use std::sync::Arc;
 use base32::Alphabet::Rfc4648;
 use rand::TryRng;
 use rand::rngs::SysRng;
-use sha1::{Digest, Sha1};
 
 use super::error::Error;
+use super::keys;
 use super::kind::GroupKind;
 use super::names::warn_if_odd;
-
-pub(crate) const LEASE_PREFIX: &str = "taskrunner:leader:";
 
 /// A group's name, and the two keys of its lease.
 ///
@@ -43,8 +38,8 @@ impl Group {
             ));
         }
         warn_if_odd("group", name);
-        let lease = lease_key(name);
-        let term = Self::term_of(&lease);
+        let lease = keys::standard_lease(name);
+        let term = keys::term(&lease);
         Ok(Self {
             name: name.into(),
             lease: lease.into(),
@@ -87,10 +82,9 @@ impl Group {
 
     /// One shard of this group. All shards are in the group's cluster slot, so their operations can share a pipeline.
     pub(crate) fn shard(&self, shard: &str) -> Self {
-        // The key is `{GROUP_LEASE}:shard:DIGEST`. The digest gives any shard name a fixed length and no braces.
-        let lease = format!("{{{}}}:shard:{}", self.lease, digest(shard));
+        let lease = keys::shard(&self.lease, shard);
         let name = format!("{}/{shard}", self.name);
-        let term = Self::term_of(&lease);
+        let term = keys::term(&lease);
         Self {
             name: name.into(),
             lease: lease.into(),
@@ -101,31 +95,17 @@ impl Group {
         }
     }
 
-    /// The term key that belongs to a lease key. A shard's lease key has its hash tag already.
-    pub(crate) fn term_of(lease: &str) -> String {
-        if lease.starts_with('{') { format!("{lease}:term") } else { format!("{{{lease}}}:term") }
-    }
-
-    /// The key under which a sharded group is marked as a crontab, whose shards are jobs. It is the lease key of a shard
-    /// with an empty name, so it cannot collide with a real shard's.
-    pub(crate) fn crontab_of(lease: &str) -> String {
-        format!("{{{lease}}}:shard:{}", digest(""))
-    }
-
-    /// For a job of a crontab: a pseudo-shard with the keys of [`crontab_of`](Self::crontab_of).
+    /// For a job of a crontab: a pseudo-shard with the keys of [`keys::crontab`].
     pub(crate) fn crontab_record(&self) -> Self {
-        let lease = Self::crontab_of(self.hash_tag());
-        Self { term: Self::term_of(&lease).into(), lease: lease.into(), ..self.clone() }
+        let lease = keys::crontab(keys::group_of(&self.lease));
+        Self { term: keys::term(&lease).into(), lease: lease.into(), ..self.clone() }
     }
 
-    /// The key of the record of the instances that share a group's shards.
-    pub(crate) fn membership_of(lease: &str) -> String {
-        format!("{{{lease}}}:shards")
-    }
-
-    /// The key of the roster, which keeps a group's shard names after its last member has left.
-    pub(crate) fn roster_of(lease: &str) -> String {
-        format!("{{{lease}}}:roster")
+    /// For a job of a crontab: another of that crontab's jobs.
+    #[cfg(feature = "cli")]
+    pub(crate) fn sibling_job(&self, job: &str) -> Self {
+        let (crontab, _) = self.name.rsplit_once('/').unwrap_or_default();
+        Self { name: crontab.into(), lease: keys::group_of(&self.lease).into(), ..self.clone() }.shard(job)
     }
 
     pub(crate) fn is_shard(&self) -> bool {
@@ -133,10 +113,8 @@ impl Group {
     }
 
     /// A pseudo-group to listen to for changes of the membership record. It has a notification channel, but no lease.
-    ///
-    /// The channel has the prefix that ACLs allow, and the hash tag that keeps a listener on the shards' cluster node.
     pub(crate) fn membership_changes(&self) -> Self {
-        Self { lease: format!("{LEASE_PREFIX}{}", Self::membership_of(&self.lease)).into(), ..self.clone() }
+        Self { lease: keys::membership_changes(&self.lease).into(), ..self.clone() }
     }
 
     /// The key of the lease. Its value is the id of the instance that holds it.
@@ -144,27 +122,15 @@ impl Group {
         &self.lease
     }
 
-    /// The hash tag that all keys of this group or shard share. It is read from the term key, which always has the
-    /// braces.
+    /// The hash tag that all keys of this group or shard share.
     pub(crate) fn hash_tag(&self) -> &str {
-        self.term.split(['{', '}']).nth(1).expect("the term key has a hash tag")
+        keys::hash_tag(&self.lease)
     }
 
     /// The key of a hash about the term: `token`, `holder`, `since`, `ttl`, `attempt` and more.
     pub(crate) fn term(&self) -> &str {
         &self.term
     }
-}
-
-/// The key of a group's lease. The Go version uses the same, so that both can share a group.
-fn lease_key(group: &str) -> String {
-    format!("{LEASE_PREFIX}{}", digest(group))
-}
-
-/// The SHA-1 in base32 (RFC 4648). 20 bytes need no padding. It turns any name into a part of a key, with a fixed length
-/// and without braces.
-pub(crate) fn digest(text: &str) -> String {
-    base32::encode(Rfc4648 { padding: false }, &Sha1::digest(text.as_bytes()))
 }
 
 /// The id of one instance: 16 random bytes in base32, with the instance's name and a slash before them if it has a name.
@@ -253,7 +219,7 @@ mod tests {
             ("grüße", "taskrunner:leader:ZVLMWCWEK2IHGGX62577MZSV37PYK5W2"),
             ("", "taskrunner:leader:3I42H3S6NNFQ2MSVX7XZKYAYSCX5QBYJ"),
         ] {
-            assert_eq!(lease_key(group), key, "group {group:?}");
+            assert_eq!(keys::standard_lease(group), key, "group {group:?}");
         }
     }
 
