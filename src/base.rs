@@ -26,7 +26,7 @@ pub use clock::Instant;
 #[cfg(all(test, loom))]
 pub(crate) use clock::modelled::pass_time_to;
 pub(crate) use deferred::{DeferredCalls, defer_on_this_thread, must_defer};
-pub(crate) use escape::escape_controls;
+pub(crate) use escape::{escape_controls, escape_glob};
 #[cfg(feature = "tls")]
 pub(crate) use files::read_limited;
 pub use metrics::join_metrics;

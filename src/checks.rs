@@ -4,11 +4,11 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::base::Instant;
-use crate::election::model::{Answer, Error, Group, keys, look, most_replicas};
+use crate::election::model::{Answer, Error, Group, NO_EXPIRY_ADVICE, keys, look, most_replicas};
 use crate::election::store::strict::recount_advice;
-use crate::election::store::{Listener, Probe, RedisStore, Session};
+use crate::election::store::{Listener, Probe, RedisStore, Session, group_in};
 use crate::records::fields;
-use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, shortened};
+use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, acl_pattern, shortened};
 
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
@@ -94,7 +94,7 @@ impl RedisStore {
         limit: Duration,
         adjust: fn(&str, &mut [Finding]),
     ) -> Result<Vec<Finding>, Error> {
-        let group = Group::new(group)?;
+        let group = group_in(self, group)?;
         let (mut probe, mut listener) = Probe::with_listener(self)?;
         let deadline = Deadline::new(Instant::now() + limit, &probe.session().waker());
         let failed = |error| Error::reading("check the server of", group.name(), error);
@@ -135,24 +135,20 @@ impl RedisStore {
             let missing: String =
                 lacking.iter().map(|it| format!(" +{}", it.command.to_lowercase())).collect();
             findings.push(Finding::problem("rights", "this user can't lead", format!("give it{missing}")));
-        } else if let Answer::Held(held) =
-            probe.session().execute_one(look(&group), &deadline).map_err(failed)?
-        {
-            // The next attempt of a follower repairs a lease that has a token, or is parked.
-            if held.remaining.is_none() && held.token.is_none() && !held.is_parked() {
-                let text = "it has no expiry, so nobody else can ever lead";
-                findings.push(Finding::problem("lease", text, format!("delete the key {}", group.lease())));
-            }
+        } else {
+            findings.extend(lease_problem(&mut probe, &group, &deadline).map_err(failed)?);
         }
         if !of_notifications.is_empty() {
             let text = "others notice a clean stop only when the lease expires";
-            let advice = "give this user +publish +subscribe &taskrunner:leader:*";
+            let channels = acl_pattern(self.lease_prefix().unwrap_or(keys::STANDARD_PREFIX));
+            let advice = format!("give this user +publish +subscribe &{channels}");
             let finding = unsupported("rights", text, &of_notifications);
             findings.push(finding.unwrap_or_else(|| Finding::problem("rights", text, advice)));
         } else if lacking.is_empty() {
             findings.push(Finding::good("rights", "this user has all that an election needs"));
         }
-        if !self.is_cluster() && probe.refuses_two_slots(&group, &deadline) {
+        // This matters only to the task queue, which has no custom keys.
+        if !self.is_cluster() && !group.has_custom_key() && probe.refuses_two_slots(&group, &deadline) {
             let text =
                 "this server is sharded (CROSSSLOT): elections work, but most of the task queue does not";
             let advice = "use a redis-cluster:// URL, or rediss-cluster:// for TLS";
@@ -160,7 +156,7 @@ impl RedisStore {
         }
         match unsupported("info", "eviction, persistence and replicas are unknown", &of_info) {
             Some(finding) => findings.push(finding),
-            None => findings.extend(judge_for(&mut probe, &group, &info, &deadline)),
+            None => findings.extend(judge_for(self, &mut probe, &group, &info, &deadline)),
         }
         adjust(&info, &mut findings);
         Ok(findings)
@@ -174,12 +170,12 @@ impl RedisStore {
     ///
     /// Those of [`check`](Self::check).
     pub fn check_settings(&self, group: &str) -> Result<Vec<Finding>, Error> {
-        let group = Group::new(group)?;
+        let group = group_in(self, group)?;
         let mut probe = Probe::lend(self)?;
         let deadline = Deadline::new(Instant::now() + CHECK_LIMIT, &probe.session().waker());
-        let info = probe.info(group.lease(), &deadline);
+        let info = probe.info(group.own_key(), &deadline);
         let info = info.map_err(|error| Error::reading("check the server of", group.name(), error))?;
-        Ok([write_problems(&info), judge_for(&mut probe, &group, &info, &deadline)].concat())
+        Ok([write_problems(&info), judge_for(self, &mut probe, &group, &info, &deadline)].concat())
     }
 
     /// Like [`check_settings`](Self::check_settings), for every primary of a cluster. Only the node of `group` has to
@@ -191,10 +187,10 @@ impl RedisStore {
         leases: &[&str],
         has_queues: bool,
     ) -> Result<Vec<Finding>, Error> {
-        let (group, mut probe) = (Group::new(group)?, Probe::lend(self)?);
+        let (group, mut probe) = (group_in(self, group)?, Probe::lend(self)?);
         let waker = probe.session().waker();
         let within = |limit| Deadline::new(Instant::now() + limit, &waker);
-        let own = probe.info(group.lease(), &within(CHECK_LIMIT));
+        let own = probe.info(group.own_key(), &within(CHECK_LIMIT));
         let mut infos =
             vec![own.map_err(|error| Error::reading("check the server of", group.name(), error))?];
         if self.is_cluster() {
@@ -235,13 +231,45 @@ impl RedisStore {
         let Ok(mut probe) = Probe::lend(self) else { return Vec::new() };
         let deadline: Deadline = Deadline::new(Instant::now() + CHECK_LIMIT / 2, &probe.session().waker());
         let check = |(name, shard): (&str, Option<&str>)| -> Option<Finding> {
-            let group: Group = Group::new(name).ok()?;
+            let group: Group = group_in(self, name).ok()?;
             let group: Group = shard.map(|shard| group.shard(shard)).unwrap_or(group);
             let (Some(configured), counted) = probe.replica_counts(&group, &deadline) else { return None };
-            quorum_problem(&group, &probe.info(group.lease(), &deadline).ok()?, configured, counted)
+            quorum_problem(&group, &probe.info(group.own_key(), &deadline).ok()?, configured, counted)
         };
         groups.filter_map(check).collect()
     }
+}
+
+/// The finding if the lease key keeps every instance from leading.
+fn lease_problem(
+    probe: &mut Probe,
+    group: &Group,
+    deadline: &Deadline,
+) -> Result<Option<Finding>, CallError> {
+    let lease = group.lease();
+    let (text, advice) = match probe.session().execute_one(look(group), deadline) {
+        // The next attempt of a follower repairs a lease that has a token, or is parked.
+        Ok(Answer::Held(held)) if held.remaining.is_none() && held.token.is_none() && !held.is_parked() => {
+            if group.has_custom_key() {
+                (
+                    format!("another program has set the key {lease:?} without an expiry"),
+                    NO_EXPIRY_ADVICE.to_owned(),
+                )
+            } else {
+                (
+                    "it has no expiry, so nobody else can ever lead".to_owned(),
+                    format!("delete the key {lease}"),
+                )
+            }
+        }
+        Ok(_) => return Ok(None),
+        Err(error) if group.has_custom_key() && error.code() == Some(ErrorCode::WrongType) => (
+            format!("nobody can lead, because the key {lease:?} or its term key has the wrong type"),
+            "choose another lease prefix or group name".to_owned(),
+        ),
+        Err(error) => return Err(error),
+    };
+    Ok(Some(Finding::problem("lease", text, advice)))
 }
 
 /// A command that the server has refused.
@@ -291,14 +319,20 @@ fn judge_for_queues(info: &str, findings: &mut [Finding]) {
 }
 
 /// What the text of INFO means for this group, given the settings of its last leader.
-fn judge_for(probe: &mut Probe, group: &Group, info: &str, deadline: &Deadline) -> Vec<Finding> {
+fn judge_for(
+    store: &RedisStore,
+    probe: &mut Probe,
+    group: &Group,
+    info: &str,
+    deadline: &Deadline,
+) -> Vec<Finding> {
     let (configured, counted): (Option<u32>, Option<u32>) = probe.replica_counts(group, deadline);
     if configured.is_none()
-        && let Some(shard) = strict_shard(probe, group, deadline)
+        && let Some(shard) = strict_shard(store, probe, group, deadline)
         // On a cluster, a job's lease need not be on the node that its name leads to.
         && let Ok(info) = probe.info(shard.lease(), deadline)
     {
-        return judge_for(probe, &shard, &info, deadline);
+        return judge_for(store, probe, &shard, &info, deadline);
     }
 
     let mut findings: Vec<Finding> = judge(info, configured.is_some());
@@ -312,7 +346,7 @@ fn judge_for(probe: &mut Probe, group: &Group, info: &str, deadline: &Deadline) 
 
 /// The strict shard that this name stands for: a sharded group's first one, or the job `GROUP/JOB` of a crontab. `None` if an
 /// election has the name.
-fn strict_shard(probe: &mut Probe, group: &Group, deadline: &Deadline) -> Option<Group> {
+fn strict_shard(store: &RedisStore, probe: &mut Probe, group: &Group, deadline: &Deadline) -> Option<Group> {
     if probe.field(group.term(), &fields::HOLDER.name, deadline).is_some() {
         return None;
     }
@@ -322,7 +356,7 @@ fn strict_shard(probe: &mut Probe, group: &Group, deadline: &Deadline) -> Option
         group.shard(names.lines().find(|name| !name.is_empty())?)
     } else {
         let (crontab, job) = group.name().rsplit_once('/')?;
-        Group::new(crontab).ok()?.shard(job)
+        group_in(store, crontab).ok()?.shard(job)
     };
     probe.field(shard.term(), &fields::REPLICAS.name, deadline).is_some().then_some(shard)
 }

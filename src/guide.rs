@@ -2,7 +2,7 @@
 //!
 //! | To | Start here | Then, as you need them |
 //! |---|---|---|
-//! | elect a leader | [Leader election] | [Guarantees], [Fenced writes], [Shards], [Strict mode][strict mode], [Testing], [From Go to Rust] |
+//! | elect a leader | [Leader election] | [Replacing your lock], [Guarantees], [Fenced writes], [Shards], [Strict mode][strict mode], [Testing], [From Go to Rust] |
 //! | run commands | [Command line] | [A crontab on many machines], [Command reference] |
 //! | queue tasks | [Tasks] | [Task lifecycle], [Workers], [Dispatching], [Avoiding repeated work], [Rate and concurrency limits], [Workflows], [Inspecting tasks] |
 //! | schedule a job | [Choosing a scheduler] | [A job on a timer], [Periodic tasks] |
@@ -24,8 +24,8 @@ macro_rules! pages {
 pages! {
     command_line command_reference crontab dashboard design dispatching early_builds election
     election_reference every failover fenced_writes from_go glossary guarantees inspecting keys library
-    lifecycle monitoring options performance periodic problems production rate_limits redis schedulers shards
-    strict tasks testing unique upgrading workers workflows
+    lifecycle monitoring options performance periodic problems production rate_limits redis replacing_your_lock
+    schedulers shards strict tasks testing unique upgrading workers workflows
 }
 
 // Released paths whose pages are sections of others.

@@ -36,7 +36,7 @@ pub(crate) use endpoint::cluster::slot;
 pub use endpoint::server::Credentials;
 pub(crate) use error::{CallError, ErrorClass, Outcome};
 pub(crate) use error_code::ErrorCode;
-pub(crate) use server_error::{Usage, shortened};
+pub(crate) use server_error::{Usage, acl_pattern, shortened};
 pub(crate) use subscription::{PubSubEvent, Subscription};
 #[cfg(feature = "tls")]
 pub(crate) use wire::tls::{Pem, TlsSettings};

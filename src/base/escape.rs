@@ -1,4 +1,4 @@
-//! Keeps text from a user or a server harmless in a log or a terminal.
+//! Keeps text from a user or a server harmless in a log, a terminal or a pattern.
 
 /// Escapes control characters, so that text from a user or a server cannot forge a log line or control a terminal.
 pub(crate) fn escape_controls(text: &str) -> String {
@@ -10,4 +10,16 @@ pub(crate) fn escape_controls(text: &str) -> String {
         }
     }
     line
+}
+
+/// A Redis pattern that matches only this text.
+pub(crate) fn escape_glob(text: &str) -> String {
+    let mut pattern = String::with_capacity(text.len());
+    for character in text.chars() {
+        if matches!(character, '*' | '?' | '[' | ']' | '\\') {
+            pattern.push('\\');
+        }
+        pattern.push(character);
+    }
+    pattern
 }

@@ -86,6 +86,14 @@ pub(crate) fn shell_option(name: &str, value: &str) -> String {
     format!("--{name}{}{}", if value.starts_with('-') { "=" } else { " " }, shell_word(value))
 }
 
+/// A command line, with `--lease-prefix` if there is a prefix.
+pub(crate) fn under_prefix(command: &str, lease_prefix: Option<&str>) -> String {
+    match lease_prefix {
+        Some(prefix) => format!("{command} {}", shell_option("lease-prefix", prefix)),
+        None => command.to_owned(),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

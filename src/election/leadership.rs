@@ -81,6 +81,7 @@ impl Leadership {
     /// needs the same tag.
     ///
     /// It equals [`Elector::key`](super::Elector::key), or for a shard [`Shards::hash_tag`](super::Shards::hash_tag).
+    /// If a [lease prefix](super::RedisStore::with_lease_prefix) gives the key a hash tag of its own, it is that tag.
     /// A term made by [`for_test`](Self::for_test) has the tag `test`.
     ///
     /// # Examples

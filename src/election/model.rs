@@ -16,11 +16,11 @@ mod status;
 mod strictness;
 mod term;
 
-pub(crate) use answer::{Answer, HeldLease, PARKED_PREFIX, ScriptReply, StrictHolder};
+pub(crate) use answer::{Answer, HeldLease, NO_EXPIRY_ADVICE, PARKED_PREFIX, ScriptReply, StrictHolder};
 pub(crate) use error::UnfinishedJob;
 pub use error::{Error, ErrorKind, Operation, WorkResult};
 pub use event::{Demotion, Reason};
-pub(crate) use group::{Group, InstanceId, instance_name, name_in};
+pub(crate) use group::{Group, InstanceId, holder_text, instance_name, name_in};
 pub(crate) use identity::Identity;
 pub(crate) use keys::digest;
 pub use kind::GroupKind;

@@ -108,11 +108,9 @@ impl Runtime {
     pub(crate) fn start(mut settings: Settings) -> Result<Started, Error> {
         let work = settings.work()?;
         settings.log_replaced_functions();
-        let Settings {
-            store, group, identity, options, callbacks, report_callbacks, ignores_late_work, ..
-        } = settings;
-        let timing = options.check()?;
-        let group = Group::new(&group)?;
+        let timing = settings.options.check()?;
+        let group = settings.checked_group()?;
+        let Settings { store, identity, callbacks, report_callbacks, ignores_late_work, .. } = settings;
         let id = identity.new_id()?;
         // The builder has kept any error from creating the store until now.
         let store = store?;

@@ -72,6 +72,19 @@ pub enum Backend<'a> {
     Memory(&'a MemoryStore),
 }
 
+/// The store's [lease prefix](RedisStore::with_lease_prefix), if it has one.
+pub(crate) fn lease_prefix_of(store: &dyn LeaseStore) -> Option<&str> {
+    match store.backend() {
+        Backend::Redis(store) => store.lease_prefix(),
+        Backend::Memory(_) => None,
+    }
+}
+
+/// The group of this name, with the keys that it has in this store.
+pub(crate) fn group_in(store: &dyn LeaseStore, name: &str) -> Result<Group, Error> {
+    Group::under(lease_prefix_of(store), name)
+}
+
 /// A session for a one-off call. It reuses an idle session if the store keeps any, which saves connecting.
 pub(crate) fn lend_session(store: &impl LeaseStore) -> Result<LentSession<'_, dyn Session>, Error> {
     LentSession::new(store.kept(), || store.open())

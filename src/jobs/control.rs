@@ -1,7 +1,7 @@
 //! Passes an operator's requests to a scheduled command.
 
-use crate::election::store::IntoLeaseStore;
-use crate::election::{Error, Group, keys};
+use crate::election::store::{IntoLeaseStore, group_in};
+use crate::election::{Error, keys};
 use crate::records::groups::{names_of_job, read};
 use crate::records::store::lend_records;
 use crate::records::value::Update;
@@ -33,7 +33,8 @@ pub fn control_job(
     group: &str,
     control: JobControl,
 ) -> Result<bool, Error> {
-    let (store, named) = (&*store.as_store()?, Group::new(group)?);
+    let store = &*store.as_store()?;
+    let named = group_in(store, group)?;
     let (lease, record) = read(store, &named, &fields::of_status(), "read the job of")?;
     let status = record.status(&lease, Some(group));
     let is_unscheduled = status.schedule.is_none() || !status.job.is_obeyed_by(status.lease.leader.as_ref());
@@ -61,7 +62,7 @@ pub fn control_job(
     let mut session = lend_records(store)?;
     let crontab: Option<(&str, &str)> = group.rsplit_once('/').filter(|_| lease != named.lease());
     if let (JobControl::RunNow, None, Some((crontab, name))) = (control, &status.lease.leader, crontab)
-        && let Some(names) = names_of_job(&mut *session, &Group::new(crontab)?, name)
+        && let Some(names) = names_of_job(&mut *session, &group_in(store, crontab)?, name)
         && names.iter().all(|entry| entry.removed_at.is_some())
     {
         return Err(Error::options(format!("job {group:?} was removed from its crontab; restore it first")));

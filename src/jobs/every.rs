@@ -17,7 +17,8 @@ use self::job::EveryJob;
 use self::period::Period;
 use self::term::EveryTerm;
 use crate::base::locked;
-use crate::election::{Builder, EverySetup, Group, JobSignature, Leadership, WorkResult};
+use crate::election::store::group_in;
+use crate::election::{Builder, EverySetup, JobSignature, Leadership, WorkResult};
 
 impl Builder {
     /// Sets a job that the group runs once in each period, however often its leader changes. For several jobs, cron
@@ -81,7 +82,7 @@ impl Builder {
         // Nobody waits for this lock, since no term begins while the work of an earlier one runs.
         let function = Mutex::new(job);
         self.every_with(|store, group| {
-            let job = EveryJob::new(store, Group::new(group)?, Period::new(period)?);
+            let job = EveryJob::new(store, group_in(store, group)?, Period::new(period)?);
             let signature = JobSignature { schedule: job.period.text(), function: function_type };
             let setup = EverySetup { signature, backoff: Arc::clone(&job.backoff) };
             let work = move |leadership: Leadership| {

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, thread};
 
 use crate::base::{Backoff, Instant, OutageGate, locked};
+use crate::election::store::group_in;
 use crate::election::{Error, Group, IntoLeaseStore, Leadership, Operation};
 use crate::lua::constants::RING_SIZE;
 use crate::records::store::{RawRecord, RecordSession, open_records};
@@ -95,7 +96,7 @@ impl RunLog {
             timed_out_at: None,
             outage: OutageGate::new(OUTAGE_BACKOFF, OUTAGE_FAILURES),
         }));
-        Ok(Self { session, group: Group::new(group)? })
+        Ok(Self { session, group: group_in(store, group)? })
     }
 
     /// Reads the group's status, which includes the store's clock. Blocks for at most 2 s.
@@ -200,7 +201,13 @@ impl RunLog {
                 "the run log of group {:?} cannot record a term of {:?}; {}",
                 self.group.name(),
                 group.name(),
-                if group.is_shard() { "shards keep no history" } else { "open it with the elector's group" },
+                if group.is_shard() {
+                    "shards keep no history"
+                } else if group.name() == self.group.name() {
+                    "open it with the elector's lease prefix"
+                } else {
+                    "open it with the elector's group"
+                },
             ))),
             _ => Ok(leadership.token()),
         }

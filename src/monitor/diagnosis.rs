@@ -20,7 +20,7 @@ mod unused;
 use std::time::Duration;
 
 use super::snapshot::Snapshot;
-use crate::base::text::{counted, number};
+use crate::base::text::{counted, number, under_prefix};
 use crate::election::GroupKind;
 use crate::runner::diagnosis::outcomes::Check;
 use crate::runner::diagnosis::{of_queue, unreadable};
@@ -139,7 +139,11 @@ impl Snapshot {
                 }
                 _ => self.suggest_forgetting(group, problem),
             });
-            problems.extend(own.map(|problem| Problem { group: Some(name.to_owned()), ..problem }));
+            problems.extend(own.map(|problem| Problem {
+                group: Some(name.to_owned()),
+                command: problem.command.map(|command| under_prefix(&command, group.status.lease_prefix())),
+                ..problem
+            }));
 
             // A deploy that stops all instances first leaves tasks behind that may have waited for long.
             // Instances that exit and restart in a loop look the same each time.

@@ -9,7 +9,7 @@ use super::roster::Roster;
 use super::snapshot::{GroupStatus, History};
 use super::store::{LeaseScan, RawRecord, RecordSession, lend_records};
 use crate::base::log;
-use crate::election::store::{IntoLeaseStore, LeaseStore};
+use crate::election::store::{IntoLeaseStore, LeaseStore, group_in, lease_prefix_of};
 use crate::election::{Error, ErrorKind, Group, keys, standbys_by_lease};
 use crate::redis::{CallError, ErrorCode};
 
@@ -26,7 +26,7 @@ const GROUPS_AT_ONCE: usize = 500;
 /// that does not [exist](GroupStatus::exists) is not an error.
 pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<GroupStatus, Error> {
     let store = &*store.as_store()?;
-    let group = Group::new(group)?;
+    let group = group_in(store, group)?;
     let (lease, record) = read(store, &group, &fields::of_status(), "look up the leader of")?;
     let mut status = record.status(&lease, Some(group.name()));
     count_job_standbys(store, [&mut status]);
@@ -43,7 +43,7 @@ pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Resu
 /// The same as [`group_status`].
 pub fn history(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<History, Error> {
     let store = &*store.as_store()?;
-    let group = Group::new(group)?;
+    let group = group_in(store, group)?;
     let (lease, record) = read(store, &group, &fields::of_history(), "read the history of")?;
     let mut history = record.history(&lease, group.name());
     count_job_standbys(store, [&mut history.status]);
@@ -51,6 +51,8 @@ pub fn history(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Hi
 }
 
 /// Lists the groups in a store, sorted by name. Groups without a recorded name come last.
+///
+/// A store with a [lease prefix](crate::election::RedisStore::with_lease_prefix) lists only the groups under that prefix.
 ///
 /// On Redis this scans the whole database, with one round trip of at most 2 s for every 1,000 keys. The user needs
 /// `+scan`, and in a cluster `+cluster|slots`. Groups whose keys the user may not read, or whose keys have the wrong
@@ -152,6 +154,13 @@ impl GroupKeyList {
             }
         }
         groups.retain(|group| group.exists);
+        if let Some(prefix) = lease_prefix_of(store) {
+            // Without our record, the key is only another program's lock.
+            groups.retain(|group| group.name.is_some() || group.error.is_some());
+            for group in &mut groups {
+                group.name = name_under(prefix, group);
+            }
+        }
         // Unlike `sort_by`, this needs no second list of statuses.
         groups.sort_by_cached_key(|group| (group.name.is_none(), group.name.clone()));
         Ok(groups)
@@ -165,7 +174,7 @@ impl GroupKeyList {
     ) -> Result<(), Error> {
         let has_shards = &self.0.leases;
         for (lease, record) in leases.iter().zip(session.read(leases, &fields::of_status(), false)) {
-            let record = record.and_then(|mut record| {
+            let record = ignore_key_beside_shards(session, lease, record).and_then(|mut record| {
                 if has_shards[lease]
                     && let Some(name) = session.sharded_name(lease)?
                 {
@@ -184,6 +193,34 @@ impl GroupKeyList {
         }
         Ok(())
     }
+}
+
+/// The name that leads to a group under this prefix. Its instances may split the same key elsewhere, and record another name.
+fn name_under(prefix: &str, status: &GroupStatus) -> Option<String> {
+    let recorded = status.name.as_ref()?;
+    let group = keys::group_of(&status.lease.key).strip_prefix(prefix)?;
+    match recorded.rsplit_once('/') {
+        Some((_, job)) if keys::is_shard(&status.lease.key) => Some(format!("{group}/{job}")),
+        _ => Some(group.to_owned()),
+    }
+}
+
+/// Shards do not use their group's lease key, so the user may keep anything there. This drops what was read from such a key.
+fn ignore_key_beside_shards(
+    session: &mut dyn RecordSession,
+    lease: &str,
+    read: Result<RawRecord, CallError>,
+) -> Result<RawRecord, CallError> {
+    let is_foreign = match &read {
+        Ok(record) => record.holder.is_some() && record.fields.is_empty(),
+        Err(error) => error.code() == Some(ErrorCode::WrongType),
+    };
+    if is_foreign && keys::is_custom(lease) && matches!(Roster::read(session, lease), Ok(Some(_))) {
+        // No key is named like a crontab's pseudo-lease, so this read yields the server's time.
+        let time = session.read_one(&keys::crontab(lease), &[fields::NAME.name.into()], false)?.time;
+        return Ok(RawRecord { time, ..RawRecord::default() });
+    }
+    read
 }
 
 /// The jobs of a crontab's newest file, if no machine has that file any more.
@@ -225,6 +262,7 @@ pub(crate) fn read(
 ) -> Result<(String, RawRecord), Error> {
     let mut session = lend_records(store)?;
     let record = session.read_one(group.lease(), fields, false);
+    let record = ignore_key_beside_shards(&mut *session, group.lease(), record);
     let mut record = record.map_err(|error| Error::reading(action, group.name(), error))?;
     // A user who may read only the lease and the term key still gets an answer.
     if !record.exists()
@@ -234,7 +272,7 @@ pub(crate) fn read(
     }
     if !record.exists()
         && let Some((crontab, name)) = group.name().rsplit_once('/')
-        && let Ok(crontab) = Group::new(crontab)
+        && let Ok(crontab) = group_in(store, crontab)
         && let Some(found) = read_job(&mut *session, &crontab, name, fields)
     {
         return Ok(found);

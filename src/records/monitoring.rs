@@ -9,8 +9,8 @@ use super::roster::Roster;
 use super::snapshot::{GroupStatus, History};
 use super::store::{RawRecord, lend_records};
 use super::streak::FailedTerms;
-use crate::election::store::{LeaseStore, RedisStore};
-use crate::election::{Error, Group, ShardInspection, keys};
+use crate::election::store::{LeaseStore, RedisStore, group_in};
+use crate::election::{Error, ShardInspection, instance_name, keys};
 use crate::lua::constants::RING_SIZE;
 
 /// How many shards one pipeline reads.
@@ -22,6 +22,24 @@ impl GroupStatus {
     /// A [disagreement](Self::disagreement) that has outlasted a deploy's minute.
     pub(crate) fn lasting_disagreement(&self) -> Option<&(SystemTime, String)> {
         self.disagreement.as_ref().filter(|(since, _)| *since + Duration::from_secs(60) <= self.now)
+    }
+
+    /// Whether another program's lock is in the lease key.
+    pub(crate) fn has_foreign_holder(&self) -> bool {
+        keys::is_custom(&self.lease.key)
+            && self.lease.leader.as_ref().is_some_and(|leader| leader.token.is_none())
+    }
+
+    /// What to call the leader in a text.
+    pub(crate) fn leader_name(&self) -> Option<&str> {
+        let leader = self.lease.leader.as_ref()?;
+        Some(if self.has_foreign_holder() { "another program" } else { instance_name(&leader.id) })
+    }
+
+    /// The lease prefix under which this status was read.
+    pub(crate) fn lease_prefix(&self) -> Option<&str> {
+        let name = self.crontab_name().or(self.name.as_deref())?;
+        keys::group_of(&self.lease.key).strip_suffix(name).filter(|_| keys::is_custom(&self.lease.key))
     }
 
     /// The status of the sharded group with the same name.
@@ -48,7 +66,7 @@ pub(crate) fn recent_history(
         names.extend(runs.map(Cow::into_owned));
     }
 
-    let (lease, record) = read(store, &Group::new(name)?, &names, "read the history of")?;
+    let (lease, record) = read(store, &group_in(store, name)?, &names, "read the history of")?;
     let found = record.history(&lease, name);
     let has_newer_term = found.status.term_count != count;
     if has_newer_term { history(store, name) } else { Ok(found) }
@@ -60,7 +78,7 @@ pub(crate) fn job_statuses(
     crontab: &str,
     jobs: &[&str],
 ) -> Result<Vec<GroupStatus>, Error> {
-    let group = Group::new(crontab)?;
+    let group = group_in(store, crontab)?;
     let mut statuses = Vec::with_capacity(jobs.len());
     for jobs in jobs.chunks(BATCH) {
         let leases = Vec::from_iter(jobs.iter().map(|job| group.shard(job).lease().to_owned()));
@@ -99,7 +117,7 @@ pub(crate) fn job_histories(store: &RedisStore, jobs: &[&GroupStatus], with_runs
 
 /// Whether a sharded group has this name. False if that cannot be read.
 pub(crate) fn has_shards(store: &impl LeaseStore, group: &str) -> bool {
-    let read = || lend_records(store).ok()?.sharded_name(Group::new(group).ok()?.lease()).ok()?;
+    let read = || lend_records(store).ok()?.sharded_name(group_in(store, group).ok()?.lease()).ok()?;
     read().is_some()
 }
 

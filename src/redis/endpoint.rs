@@ -48,6 +48,8 @@ pub(crate) struct Endpoint {
     /// Whether it was logged that a server does not say if it is a primary.
     pub(super) has_warned_of_role: Arc<AtomicBool>,
     pub(super) digests: Arc<ScriptDigests>,
+    /// How all keys and channels begin, if the user has chosen that. Callers add it; only advice here uses it.
+    key_prefix: Option<Arc<str>>,
 }
 
 #[derive(Clone, Debug)]
@@ -157,7 +159,16 @@ impl Endpoint {
             login: None,
             has_warned_of_role: Arc::default(),
             digests: Arc::default(),
+            key_prefix: None,
         }
+    }
+
+    pub(crate) fn with_key_prefix(self, prefix: String) -> Self {
+        Self { key_prefix: Some(prefix.into()), ..self }
+    }
+
+    pub(crate) fn key_prefix(&self) -> Option<&str> {
+        self.key_prefix.as_deref()
     }
 
     pub(crate) fn with_resolver(self, resolver: Resolver) -> Self {

@@ -8,6 +8,7 @@ use redis::ServerError;
 use super::error::{CallError, Outcome};
 use super::error::{ErrorClass, TOO_LARGE};
 use super::error_code::{ErrorCode, without_names};
+use crate::base::escape_glob;
 
 /// How many characters of a server's text are kept. Its own errors are shorter than 600.
 const MAX_TEXT: usize = 1000;
@@ -44,9 +45,22 @@ pub(crate) struct Usage {
     pub(crate) rights: &'static Rights,
 }
 
-#[cfg(feature = "runner")]
 impl Usage {
+    /// Like [`classify`]. If the user has chosen a prefix, the advice on keys and channels names that.
+    pub(super) fn classify(&self, error: &ServerError, key_prefix: Option<&str>) -> (ErrorClass, String) {
+        let Some(pattern) = key_prefix.map(acl_pattern) else { return classify(error, self.rights) };
+        let keys = format!("the user needs the keys ~{pattern}");
+        let channels = format!("the user needs the channels &{pattern}");
+        let rights = self.rights.iter().map(|&(phrase, advice)| match phrase {
+            " key" => (phrase, &*keys),
+            "channel" => (phrase, &*channels),
+            _ => (phrase, advice),
+        });
+        classify(error, &Vec::from_iter(rights))
+    }
+
     /// The meaning of an error reply that is a part of a script's reply.
+    #[cfg(feature = "runner")]
     pub(crate) fn refused(&self, error: &ServerError) -> CallError {
         let (class, text) = classify(error, self.rights);
         CallError::new(Outcome::Refused, class, format!("the server refused it: {text}"))
@@ -54,8 +68,13 @@ impl Usage {
     }
 }
 
+/// The ACL pattern for all that begins with this prefix. An ACL cannot contain white space, so `?` stands for it.
+pub(crate) fn acl_pattern(prefix: &str) -> String {
+    escape_glob(prefix).replace(|character: char| character == ' ' || character.is_ascii_control(), "?") + "*"
+}
+
 /// Whether trying again can help, and the error's text as it may be shown.
-pub(super) fn classify(error: &ServerError, rights: &Rights) -> (ErrorClass, String) {
+pub(super) fn classify(error: &ServerError, rights: &[(&str, &str)]) -> (ErrorClass, String) {
     let code = ErrorCode::of(error);
     if code == ErrorCode::TooLarge {
         return (ErrorClass::Permanent, TOO_LARGE.to_owned());

@@ -13,7 +13,7 @@ use super::endpoint::cluster::slot;
 use super::endpoint::{Endpoint, Topology};
 use super::error::{CallError, Outcome, failed};
 use super::error_code::ErrorCode;
-use super::server_error::{Usage, classify};
+use super::server_error::Usage;
 use crate::base::Instant;
 
 /// How long connecting and subscribing may take together.
@@ -185,7 +185,8 @@ impl Subscription {
         for _ in channels {
             match stream.receive_any(deadline).map_err(failed)? {
                 Value::ServerError(error) => {
-                    let (class, text) = classify(&error, self.connector.usage.rights);
+                    let (class, text) =
+                        self.connector.usage.classify(&error, self.connector.endpoint.key_prefix());
                     let message = format!("{address} refused SUBSCRIBE: {text}");
                     return Err(
                         CallError::new(Outcome::Refused, class, message).with_code(ErrorCode::of(&error))

@@ -10,7 +10,7 @@ pub(crate) struct CheckOptions {
     pub(crate) group: Option<String>,
 
     /// Try an election and each kind of task in a scratch group, and then delete it
-    #[arg(long)]
+    #[arg(long, conflicts_with = "lease_prefix")]
     pub(crate) tasks: bool,
 
     #[command(flatten)]

@@ -33,6 +33,10 @@ pub(crate) struct RedisOptions {
     )]
     pub(crate) redis: String,
 
+    /// Keep each group's lease in the key PREFIX + group name, such as that of an existing lock
+    #[arg(long, value_name = "PREFIX")]
+    pub(crate) lease_prefix: Option<String>,
+
     #[command(flatten)]
     pub(crate) tls: TlsOptions,
 }
@@ -60,10 +64,13 @@ impl GroupOptions {
 
 impl RedisOptions {
     pub(crate) fn store(&self) -> Result<RedisStore, CliError> {
-        let store = RedisStore::open(&self.redis).map_err(|error| {
+        let mut store = RedisStore::open(&self.redis).map_err(|error| {
             let is_from_env = env::var("REDIS_URL").is_ok_and(|url| url == self.redis);
             usage(format!("{}: {error}", if is_from_env { "REDIS_URL" } else { "--redis" }))
         })?;
+        if let Some(prefix) = &self.lease_prefix {
+            store = store.with_lease_prefix(prefix);
+        }
         let TlsOptions { ca, cert, key } = &self.tls;
         if ca.is_none() && cert.is_none() {
             return Ok(store);

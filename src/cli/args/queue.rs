@@ -114,6 +114,8 @@ Exit status:
 
 /// A queue of a group.
 #[derive(clap::Args)]
+// The queue refuses a lease prefix, and says why.
+#[command(mut_arg("lease_prefix", |arg| arg.hide(true)))]
 pub(crate) struct QueueOptions {
     #[command(flatten)]
     pub(crate) target: GroupOptions,

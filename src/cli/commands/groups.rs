@@ -4,13 +4,14 @@ use crate::base::text::span;
 use crate::cli::args::GroupsOptions;
 use crate::cli::output::group_status::{status_json, until_due};
 use crate::cli::output::{CliError, Format, Layout, print_all, report};
-use crate::election::{GroupKind, instance_name};
+use crate::election::GroupKind;
 use crate::records::{GroupStatus, RunOutcome, groups};
 
 pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
     let found = groups(&options.server.store()?)?;
     if found.is_empty() {
-        report("there are no groups on this server");
+        let scope = if options.server.lease_prefix.is_some() { " with this lease prefix" } else { "" };
+        report(&format!("there are no groups{scope} on this server"));
         return Ok(());
     }
     let lines = match options.format {
@@ -22,7 +23,7 @@ pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
 }
 
 fn row(status: &GroupStatus) -> [String; 5] {
-    let GroupStatus { lease, kind, now, .. } = status;
+    let GroupStatus { kind, now, .. } = status;
     let last_run = match (&status.last_run, status.last_success) {
         (Some(run), _) if run.outcome == RunOutcome::Running => {
             Some(format!("running for {}", span(run.started_at, *now)))
@@ -36,7 +37,7 @@ fn row(status: &GroupStatus) -> [String; 5] {
     let cells = [
         Some(status.label().to_owned()),
         kind.map(|kind| kind.to_string()),
-        lease.leader.as_ref().map(|leader| instance_name(&leader.id).to_owned()),
+        status.leader_name().map(str::to_owned),
         last_run,
         status.next_due.map(|due| until_due(due, status)),
     ];

@@ -3,14 +3,12 @@
 use std::time::{Duration, SystemTime};
 
 use crate::base::millis;
-use crate::base::text::span;
+use crate::base::text::{span, under_prefix};
 use crate::cli::args::StatusOptions;
 use crate::cli::output::crontab::{CrontabView, machine_state};
-use crate::cli::output::group_status::{
-    NO_SUCH_GROUP, outcome, standby_count, status_json, timestamp, until_due,
-};
+use crate::cli::output::group_status::{outcome, standby_count, status_json, timestamp, until_due};
 use crate::cli::output::{CliError, Format, Layout, print_all, report};
-use crate::election::{GroupKind, RedisStore, inspect_shards, instance_name};
+use crate::election::{GroupKind, RedisStore, inspect_shards, instance_name, keys};
 use crate::jobs::crontab::read_crontab;
 use crate::records::{GroupStatus, RunOutcome, Standby, group_status, read_roster};
 use crate::runner::Monitor;
@@ -146,7 +144,14 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
             fields.extend(remaining_ms.map(|ms| ("parked", format!("{ms} ms, because the group is strict"))));
         }
         Some(leader) => fields.extend([
-            ("holder", leader.id.clone()),
+            (
+                "holder",
+                if status.has_foreign_holder() {
+                    format!("another program ({})", leader.id)
+                } else {
+                    leader.id.clone()
+                },
+            ),
             ("token", leader.token.map_or_else(|| "none".to_owned(), |token| token.to_string())),
             ("remaining", remaining_ms.map_or_else(|| "without expiry".to_owned(), |ms| format!("{ms} ms"))),
         ]),
@@ -180,12 +185,13 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
         fields.extend(status.standbys.iter().map(|standby| ("standby", standby_text(standby, *now))));
     }
     if status.kind == Some(GroupKind::Shards) {
+        let command = under_prefix("taskrunner shards", store.lease_prefix());
         let note = if has_jobs {
-            "this group is a crontab; `taskrunner shards` shows each job's lease"
+            format!("this group is a crontab; `{command}` shows each job's lease")
         } else {
-            "this group has shards; `taskrunner shards` shows who holds them"
+            format!("this group has shards; `{command}` shows who holds them")
         };
-        fields.push(("note", note.to_owned()));
+        fields.push(("note", note));
     } else if !status.exists && crontab.is_none() {
         fields.push(("note", why_missing(store, status)));
     }
@@ -215,7 +221,10 @@ pub(super) fn why_missing(store: &RedisStore, status: &GroupStatus) -> String {
             "no such group is running; its last instance stopped {} ago",
             span(roster.seen, status.now)
         ),
-        None => NO_SUCH_GROUP.to_owned(),
+        None => format!(
+            "no such group on this server; `{}` lists the groups",
+            under_prefix("taskrunner groups", store.lease_prefix())
+        ),
     }
 }
 
@@ -262,7 +271,7 @@ fn crontab_tables(crontab: &CrontabView) -> Vec<String> {
 /// The key of a crontab's job is wider than many terminals. There, a space lets it wrap.
 fn key_text(key: &str) -> String {
     let fits = Layout::of_stdout().width.is_none_or(|width| NAME_WIDTH + 2 + key.len() <= width);
-    if fits { key.to_owned() } else { key.replace(":shard:", ":shard: ") }
+    if fits || !keys::is_shard(key) { key.to_owned() } else { key.replace(":shard:", ":shard: ") }
 }
 
 fn standby_text(standby: &Standby, now: SystemTime) -> String {

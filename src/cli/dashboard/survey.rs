@@ -85,7 +85,7 @@ pub(crate) fn group_row<'a>(
             .with_some("group", status.name.as_ref()),
         badge: (tone, label.to_owned()),
         kind: if group.is_crontab() { "crontab" } else { status.kind.map_or("", GroupKind::as_str) },
-        holder: shards.or_else(|| Some(text::instance_name(&leader?.id).to_owned())),
+        holder: shards.or_else(|| status.leader_name().map(str::to_owned)),
         standbys: (!is_sharded && group.crontab_name().is_none() && status.error.is_none())
             .then(|| standby_count(status)),
         next_due: status.next_due.map(|due| until_due(due, status)),

@@ -11,8 +11,6 @@ use crate::election::GroupKind;
 use crate::jobs::JobControl;
 use crate::records::{GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
 
-pub(crate) const NO_SUCH_GROUP: &str = "no such group on this server; `taskrunner groups` lists the groups";
-
 pub(crate) fn status_json(status: &GroupStatus) -> String {
     let leader = status.lease.leader.as_ref();
     JsonObject::new("group", status.name.as_deref())

@@ -8,9 +8,7 @@ use super::Elector;
 use super::neighbours::{GroupAddress, JobListing, JobSignature};
 use crate::base::locked;
 use crate::election::leadership::Leadership;
-use crate::election::model::{
-    Demotion, Error, Group, GroupKind, Leader, RenewErrorPolicy, Strict, WorkResult,
-};
+use crate::election::model::{Demotion, Error, GroupKind, Leader, RenewErrorPolicy, Strict, WorkResult};
 use crate::election::runtime::{
     CallbackWait, ElectionSetup, Participant, Runtime, ServiceError, Settings, Started, StopResult, WorkKind,
     elector_channels, service_work,
@@ -516,7 +514,7 @@ impl Builder {
     pub fn validate(&self) -> Result<(), Error> {
         self.check_work()?;
         self.settings.options.check()?;
-        Group::new(&self.settings.group)?;
+        self.settings.checked_group()?;
         self.settings.identity.check()
     }
 
@@ -545,7 +543,7 @@ impl Builder {
         // their signature: their schedule and function.
         let signature = self.every.map(|every| every.signature);
         let listing =
-            has_work.then(|| JobListing::new(GroupAddress::new(&*store, runtime.group.name()), signature));
+            has_work.then(|| JobListing::new(GroupAddress::new(&*store, &runtime.group), signature));
 
         // The group carries our id, so that this instance hears when a release chooses it as the successor.
         let group = runtime.group.clone().with_kind(self.kind).with_candidate(&runtime.id);

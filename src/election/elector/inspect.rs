@@ -2,9 +2,9 @@
 
 use crate::base::Instant;
 use crate::election::model::{
-    Action, Error, Group, INSPECT_LIMIT, Inspection, Leader, LeaseOperation, Operation, inspection, look,
+    Action, Error, INSPECT_LIMIT, Inspection, Leader, LeaseOperation, Operation, inspection, look,
 };
-use crate::election::store::{IntoLeaseStore, lend_session};
+use crate::election::store::{IntoLeaseStore, group_in, lend_session};
 use crate::redis::Deadline;
 
 /// Asks a store who leads a group, without taking part in the election. Blocks for at most 2 s.
@@ -24,7 +24,7 @@ use crate::redis::Deadline;
 /// ```
 pub fn inspect(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<Inspection, Error> {
     let store = &*store.as_store()?;
-    let group = Group::new(group)?;
+    let group = group_in(store, group)?;
     let mut session = lend_session(store)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
     inspection(&group, session.execute_one(look(&group), &deadline))
@@ -38,7 +38,7 @@ pub fn inspect(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Result<In
 ///
 /// # Errors
 ///
-/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) if the leader is an instance of the Go version, which
+/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) if the leader is an instance of the Go version or another program, which
 /// cannot be asked.
 ///
 /// # Examples
@@ -73,7 +73,7 @@ pub fn resign_to(
     id: &str,
 ) -> Result<Option<Leader>, Error> {
     let store = &*store.as_store()?;
-    let group = Group::new(group)?;
+    let group = group_in(store, group)?;
     let mut session = lend_session(store)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
 
@@ -85,6 +85,13 @@ pub fn resign_to(
     // The answer names the lease's holder, as for `inspect`. Errors are converted above, because `inspection` would
     // report them as a failed look-up.
     match inspection(&group, Ok(answer))?.leader {
+        Some(Leader { token: None, .. }) if group.has_custom_key() => {
+            let message = format!(
+                "another program holds the lease of group {:?}, and cannot be asked to step down; stop it instead",
+                group.name(),
+            );
+            Err(Error::misconfigured(Operation::Resign, message))
+        }
         // The Go version holds its lease without a token.
         Some(Leader { id: holder, token: None, .. }) => {
             let message = format!(

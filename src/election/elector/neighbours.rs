@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::base::{Instant, defer_on_this_thread, locked, log};
+use crate::election::model::Group;
 use crate::election::store::{Backend, LeaseStore};
 
 /// A test may start instances of one job with different closures, but it rarely lasts this long.
@@ -23,6 +24,7 @@ static JOBS: Mutex<BTreeMap<GroupAddress, Vec<ListedJob>>> = Mutex::new(BTreeMap
 pub(crate) struct GroupAddress {
     store: String,
     group: String,
+    lease: String,
 }
 
 /// What tells one job of `every` from another.
@@ -51,12 +53,12 @@ impl GroupAddress {
     /// A call of [`warn_if_shared`](Self::warn_if_shared) this long after the start sees the jobs that started at about that time.
     pub(crate) const RECHECK_AFTER: Duration = LONGER_THAN_A_TEST.saturating_add(Duration::from_secs(10));
 
-    pub(crate) fn new(store: &dyn LeaseStore, group: &str) -> Self {
+    pub(crate) fn new(store: &dyn LeaseStore, group: &Group) -> Self {
         let store = match store.backend() {
             Backend::Redis(store) => store.endpoint().location(),
             Backend::Memory(store) => store.location(),
         };
-        Self { store, group: group.to_owned() }
+        Self { store, group: group.name().to_owned(), lease: group.lease().to_owned() }
     }
 
     /// Warns if this process has a job in this group that differs from the group's oldest. Warns once for each job.

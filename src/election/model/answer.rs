@@ -11,6 +11,11 @@ use super::strictness::{CountedReplicas, DataSetId, Strictness};
 /// The value of a parked lease begins with this. The id of the instance that parked it follows.
 pub(crate) const PARKED_PREFIX: &str = "hold/";
 
+/// What to do about another program's value without an expiry in a custom lease key. It may be data, so nothing advises
+/// deleting it.
+pub(crate) const NO_EXPIRY_ADVICE: &str =
+    "if it is your lock, give it an expiry; otherwise choose another lease prefix or group name";
+
 /// The answer of a store to an operation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {

@@ -7,6 +7,7 @@ use base32::Alphabet::Rfc4648;
 use rand::TryRng;
 use rand::rngs::SysRng;
 
+use super::answer::PARKED_PREFIX;
 use super::error::Error;
 use super::keys;
 use super::kind::GroupKind;
@@ -29,16 +30,30 @@ pub struct Group {
 }
 
 impl Group {
-    /// The group of this name. An empty name is refused, because it is usually a missing setting. A name with stray
-    /// characters, such as quotes around it, is accepted with a warning in the log.
+    /// The group of this name, without a lease prefix.
+    #[cfg(test)]
     pub(crate) fn new(name: &str) -> Result<Self, Error> {
+        Self::under(None, name)
+    }
+
+    /// The group of this name, in a store with this lease prefix.
+    ///
+    /// An empty name is refused, because it is usually a missing setting. A name with stray characters, such as quotes
+    /// around it, is accepted with a warning in the log.
+    pub(crate) fn under(prefix: Option<&str>, name: &str) -> Result<Self, Error> {
         if name.is_empty() {
             return Err(Error::options(
                 "the group's name is empty; all instances that elect one leader need the same name",
             ));
         }
         warn_if_odd("group", name);
-        let lease = keys::standard_lease(name);
+        let lease = match prefix {
+            None => keys::standard_lease(name),
+            Some(prefix) => {
+                warn_if_odd("lease prefix", prefix);
+                keys::custom_lease(prefix, name)?
+            }
+        };
         let term = keys::term(&lease);
         Ok(Self {
             name: name.into(),
@@ -122,6 +137,16 @@ impl Group {
         &self.lease
     }
 
+    /// Whether the user has chosen the lease key, which another program may then use too.
+    pub(crate) fn has_custom_key(&self) -> bool {
+        keys::is_custom(&self.lease)
+    }
+
+    /// A key in the group's slot that never has the user's data.
+    pub(crate) fn own_key(&self) -> &str {
+        if self.has_custom_key() { &self.term } else { &self.lease }
+    }
+
     /// The hash tag that all keys of this group or shard share.
     pub(crate) fn hash_tag(&self) -> &str {
         keys::hash_tag(&self.lease)
@@ -169,6 +194,15 @@ impl InstanceId {
     pub(crate) fn as_str(&self) -> &str {
         &self.id
     }
+}
+
+/// The value of this lease key as text. Another program's value gets quotes if it would pass for a parked lease.
+pub(crate) fn holder_text(lease: &str, value: &[u8]) -> String {
+    let text = String::from_utf8_lossy(value);
+    // A parked lease names nobody, or an id with the padding of 16 bytes in base32.
+    let is_lookalike =
+        text.strip_prefix(PARKED_PREFIX).is_some_and(|id| !id.is_empty() && !id.ends_with("======"));
+    if is_lookalike && keys::is_custom(lease) { format!("{text:?}") } else { text.into_owned() }
 }
 
 /// The name that an instance was given: the part of its id before the last slash.

@@ -2,17 +2,29 @@
 //!
 //! Redis Cluster places a key by its *hash tag*, the part in braces. A script can use only keys of one slot, so a group's
 //! other keys begin with a *stem* that has its lease key in braces.
+//!
+//! | | lease key | stem |
+//! |---|---|---|
+//! | *standard* | `taskrunner:leader:DIGEST` | `{LEASE}` |
+//! | *custom*, under the user's lease prefix | the prefix and the group's name | `LEASE:{LEASE}` |
+//!
+//! A custom stem begins with the lease key, so the user's ACL allows it. If that key has a hash tag, the stem has the same.
 
 use base32::Alphabet::Rfc4648;
 use sha1::{Digest, Sha1};
 
-/// How every lease key begins.
-const STANDARD_PREFIX: &str = "taskrunner:leader:";
+use super::error::Error;
+use crate::base::escape_glob;
+
+/// How a standard lease key begins.
+pub(crate) const STANDARD_PREFIX: &str = "taskrunner:leader:";
+/// In bytes. Every command has the key three times, and every notification has it too.
+const LONGEST_CUSTOM_LEASE: usize = 1024;
 
 /// What a key from a scan says about a group.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum ScannedKey<'a> {
-    /// The lease or the term key of an election.
+    /// The term key or the standard lease of an election.
     Election { lease: &'a str },
     /// The membership record or the roster of a sharded group.
     Sharded { lease: &'a str },
@@ -23,6 +35,21 @@ pub(crate) enum ScannedKey<'a> {
 /// The key of a group's lease. The Go version uses the same, so that both can share a group.
 pub(super) fn standard_lease(group: &str) -> String {
     format!("{STANDARD_PREFIX}{}", digest(group))
+}
+
+/// The key of a group's lease under the user's prefix. Fails if the group's other keys cannot follow from it.
+pub(super) fn custom_lease(prefix: &str, group: &str) -> Result<String, Error> {
+    let lease = format!("{prefix}{group}");
+    let problem = if lease.len() > LONGEST_CUSTOM_LEASE {
+        format!("has {} bytes, but may have at most {LONGEST_CUSTOM_LEASE}", lease.len())
+    } else if lease.contains(['{', '}']) && !has_hash_tag(&lease) {
+        format!("{lease:?} has braces that are no valid hash tag, such as {{app}}")
+    } else if is_standard(&lease) || split_at_stem(&lease).is_some() {
+        format!("{lease:?} has the form of a key that taskrunner uses for another group")
+    } else {
+        return Ok(lease);
+    };
+    Err(Error::options(format!("the lease key {problem}; choose another lease prefix or group name")))
 }
 
 /// The term key of a group or a shard. A shard's lease key has the stem already.
@@ -55,7 +82,7 @@ pub(crate) fn roster(lease: &str) -> String {
 ///
 /// It has the beginning that ACLs allow, and the hash tag that keeps a listener on the shards' cluster node.
 pub(super) fn membership_changes(lease: &str) -> String {
-    format!("{STANDARD_PREFIX}{}", membership(lease))
+    if is_custom(lease) { membership(lease) } else { format!("{STANDARD_PREFIX}{}", membership(lease)) }
 }
 
 /// The channel on which all followers hear of a release. The scripts build the same name.
@@ -80,21 +107,28 @@ pub(crate) fn in_two_slots(lease: &str) -> [String; 2] {
 }
 
 /// An unused key that an election's ACL allows. It only routes a request to a cluster node, which varies with `label`.
-pub(crate) fn route(label: &str) -> String {
-    format!("{STANDARD_PREFIX}{label}")
+pub(crate) fn route(prefix: Option<&str>, label: &str) -> String {
+    format!("{}{STANDARD_PREFIX}{label}", prefix.unwrap_or_default())
 }
 
 /// The pattern for `SCAN` that finds all keys that [`recognize`] knows.
-pub(crate) fn scan_pattern() -> String {
-    format!("*{STANDARD_PREFIX}*")
+pub(crate) fn scan_pattern(prefix: Option<&str>) -> String {
+    match prefix.map(escape_glob) {
+        None => format!("*{STANDARD_PREFIX}*"),
+        Some(prefix) => format!("{prefix}*}}:*"),
+    }
 }
 
-/// `None` unless the key shows that a group or a shard exists.
-pub(crate) fn recognize(key: &str) -> Option<ScannedKey<'_>> {
-    if is_standard(key) {
+/// `None` unless the key shows that a store with this lease prefix has a group or a shard. A custom lease key does not,
+/// since it looks like the user's other data.
+pub(crate) fn recognize<'a>(prefix: Option<&str>, key: &'a str) -> Option<ScannedKey<'a>> {
+    if prefix.is_none() && is_standard(key) {
         return Some(ScannedKey::Election { lease: key });
     }
-    let (lease, rest) = split_at_stem(key)?;
+    let (lease, rest) = split_at_stem(key).filter(|(lease, _)| match prefix {
+        None => is_standard(lease),
+        Some(prefix) => is_custom(lease) && lease.starts_with(prefix) && *lease != prefix,
+    })?;
     match rest {
         "term" => Some(ScannedKey::Election { lease }),
         "shards" | "roster" => Some(ScannedKey::Sharded { lease }),
@@ -106,6 +140,11 @@ pub(crate) fn recognize(key: &str) -> Option<ScannedKey<'_>> {
 /// Whether this is the lease key of a shard, such as a crontab's job.
 pub(crate) fn is_shard(lease: &str) -> bool {
     split_at_stem(lease).is_some_and(|(_, rest)| rest.starts_with("shard:"))
+}
+
+/// Whether this group or shard is under a lease prefix.
+pub(crate) fn is_custom(lease: &str) -> bool {
+    !is_standard(group_of(lease))
 }
 
 /// The lease key of the group that a key belongs to.
@@ -121,6 +160,10 @@ pub(crate) fn hash_tag(key: &str) -> &str {
     }
 }
 
+pub(crate) fn has_hash_tag(key: &str) -> bool {
+    hash_tag(key) != key
+}
+
 /// The SHA-1 in base32 (RFC 4648). 20 bytes need no padding. It turns any name into a part of a key, with a fixed length
 /// and without braces.
 pub(crate) fn digest(text: &str) -> String {
@@ -133,12 +176,64 @@ fn is_standard(lease: &str) -> bool {
 }
 
 fn stem(lease: &str) -> String {
-    format!("{{{lease}}}")
+    if is_standard(lease) { format!("{{{lease}}}") } else { format!("{lease}:{{{lease}}}") }
 }
 
 /// Takes `STEM:REST` apart, and returns the group's lease key and the rest.
 fn split_at_stem(key: &str) -> Option<(&str, &str)> {
     let (head, rest) = key.rsplit_once("}:")?;
-    let lease = head.strip_prefix('{').filter(|lease| is_standard(lease))?;
-    Some((lease, rest))
+    if let Some(lease) = head.strip_prefix('{').filter(|lease| is_standard(lease)) {
+        return Some((lease, rest));
+    }
+    // A custom lease key can contain any separator, so `LEASE:{LEASE` is split in the middle.
+    let (first, second) = head.split_at_checked(head.len() / 2)?;
+    let lease = first.strip_suffix(':')?;
+    (second.strip_prefix('{') == Some(lease) && !is_standard(lease)).then_some((lease, rest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::redis::slot;
+
+    #[test]
+    fn the_keys_under_a_prefix_have_these_stored_forms() {
+        let lease = custom_lease("app:", "leader").expect("a usable key");
+        let shard = shard(&lease, "example");
+        assert_eq!(lease, "app:leader");
+        assert_eq!(term(&lease), "app:leader:{app:leader}:term");
+        assert_eq!(membership(&lease), "app:leader:{app:leader}:shards");
+        assert_eq!(roster(&lease), "app:leader:{app:leader}:roster");
+        assert_eq!(shard, "app:leader:{app:leader}:shard:YNEZYJZJOMFH7AD67ODHNKJNZNXYUP4P");
+        assert_eq!(term(&shard), format!("{shard}:term"));
+    }
+
+    #[test]
+    fn every_key_of_a_custom_lease_begins_with_it_shares_its_slot_and_leads_back_to_it() {
+        const PARTS: [&str; 9] = ["", "a", "ü", "{", "}", "{a}", ":", ":shard:", ":term"];
+        let pairs = Vec::from_iter(PARTS.iter().flat_map(|one| PARTS.map(|two| format!("{one}{two}"))));
+        let mut usable = 0;
+        for prefix in &pairs {
+            for group in pairs.iter().filter(|group| !group.is_empty()) {
+                let Ok(lease) = &custom_lease(prefix, group) else { continue };
+                let shard = &shard(lease, "x");
+                let others =
+                    [term(lease), term(shard), roster(lease), membership_changes(lease), shard.clone()];
+                for key in others.iter().chain(&scratch(lease)) {
+                    assert!(key.starts_with(lease), "{key}");
+                    assert_eq!(slot(key.as_bytes()), slot(lease.as_bytes()), "{key}");
+                }
+
+                let found = |key| recognize(Some(prefix), key);
+                assert_eq!(found(lease), None);
+                assert_eq!(found(&others[0]), Some(ScannedKey::Election { lease }));
+                assert_eq!(found(&others[1]), Some(ScannedKey::Shard { group: lease, shard }));
+                assert_eq!(found(&others[2]), Some(ScannedKey::Sharded { lease }));
+                assert_eq!(recognize(None, &others[0]), None);
+                assert!(is_shard(shard) && !is_shard(lease), "{lease}");
+                usable += 1;
+            }
+        }
+        assert!(usable > pairs.len().pow(2) / 2, "most keys are usable, but only {usable} were");
+    }
 }

@@ -4,8 +4,8 @@ use super::callbacks::Callbacks;
 use super::callbacks::reports::ReportCallbacks;
 use super::work::WorkFunction;
 use crate::base::log;
-use crate::election::model::{Error, Identity, Options};
-use crate::election::store::LeaseStore;
+use crate::election::model::{Error, Group, Identity, Options};
+use crate::election::store::{LeaseStore, lease_prefix_of};
 
 /// What a builder has collected. Setters cannot fail, so an invalid store or job is kept as an `Err` until the start.
 pub(crate) struct Settings {
@@ -46,6 +46,11 @@ impl Settings {
             works: Vec::new(),
             setters: Vec::new(),
         }
+    }
+
+    /// The group with its keys. Fails if its name or its lease key is unusable.
+    pub(crate) fn checked_group(&self) -> Result<Group, Error> {
+        Group::under(self.store.as_deref().ok().and_then(lease_prefix_of), &self.group)
     }
 
     /// Adds leader work. Setters cannot fail, so [`work`](Self::work) reports any conflict later.

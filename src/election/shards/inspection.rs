@@ -9,7 +9,9 @@ use super::member::Member;
 use crate::base::Instant;
 use crate::election::model::{Error, ErrorKind, Group, INSPECT_LIMIT, Inspection, Leader, inspection, look};
 use crate::election::store::membership::{MembershipReply, MembershipRequest};
-use crate::election::store::{Deadline, IntoLeaseStore, LeaseStore, Session, lend_membership, lend_session};
+use crate::election::store::{
+    Deadline, IntoLeaseStore, LeaseStore, Session, group_in, lend_membership, lend_session,
+};
 
 /// How many leases one pipeline reads.
 const BATCH: usize = 500;
@@ -89,7 +91,7 @@ pub fn inspect_shards(
     group: &str,
 ) -> Result<ShardsInspection, Error> {
     let store = &*store.as_store()?;
-    let group = Group::new(group)?;
+    let group = group_in(store, group)?;
 
     with_members(store, &group, |members| {
         let all_shard_names = known_shard_names(members);
@@ -109,7 +111,7 @@ pub(crate) fn standbys_by_lease(
     store: &impl LeaseStore,
     group: &str,
 ) -> Result<BTreeMap<String, usize>, Error> {
-    let group = Group::new(group)?;
+    let group = group_in(store, group)?;
     with_members(store, &group, |members| {
         let by_name = count_standbys(members).into_iter();
         Ok(by_name.map(|(name, count)| (group.shard(name).lease().to_owned(), count)).collect())

@@ -48,6 +48,9 @@ static USAGE: Usage = Usage {
     ],
 };
 
+/// A reply has the lease's value, which under a lease prefix can be another program's.
+static CUSTOM_KEY_USAGE: Usage = Usage { longest_reply: 4 << 20, ..USAGE };
+
 /// A reply about the membership can list the names of all shards, once for each version in a deploy.
 static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 
@@ -93,6 +96,8 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 /// [strict](crate::election::Strict). If a right is missing, each operation that needs it fails with an error of kind
 /// [`Permanent`](crate::election::ErrorKind::Permanent). Without `publish` and `subscribe` elections still work, but
 /// followers notice a release only when the lease would have expired.
+///
+/// With the [lease prefix](Self::with_lease_prefix) `app:`, the keys and channels are `~app:* &app:*` instead.
 ///
 /// A user of a Sentinel needs only `-@all +sentinel|get-master-addr-by-name +sentinel|master`.
 ///
@@ -233,6 +238,34 @@ impl RedisStore {
         Self { kept: Some(Arc::default()), ..self }
     }
 
+    /// Keeps each group's lease in the key that is this prefix followed by the group's name. With `app:`, the group
+    /// `leader` has the key `app:leader`. The prefix may be empty.
+    ///
+    /// Use it to [take over a lock that you already have](crate::guide::replacing_your_lock), or on a shared Redis. All
+    /// other keys and channels of a group begin with its lease key, so the ACL `~app:* &app:*` is enough.
+    ///
+    /// **Another key is another group.** If you add or change the prefix of a running group, both groups have a leader.
+    ///
+    /// An elector fails to start if the key has over 1,024 bytes, has braces that are no valid hash tag, or has the form
+    /// of one of taskrunner's own keys. The task queue refuses a store with a lease prefix.
+    ///
+    /// Defaults to no prefix: the key is then `taskrunner:leader:` followed by a hash of the name.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use taskrunner::election::{Elector, RedisStore};
+    ///
+    /// let store = RedisStore::open("redis://127.0.0.1")?.with_lease_prefix("app:");
+    /// let elector = Elector::builder(store, "leader").start()?;
+    /// assert_eq!(elector.key(), "app:leader");
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    #[must_use]
+    pub fn with_lease_prefix(self, prefix: impl Into<String>) -> Self {
+        Self::new(self.endpoint.with_key_prefix(prefix.into()))
+    }
+
     /// Looks up host names with this function, which gets the host and the port.
     ///
     /// It is called for each new connection, on a thread of its own. A connection never repeats a look-up that is still
@@ -325,6 +358,14 @@ impl RedisStore {
         &self.endpoint
     }
 
+    pub(crate) fn lease_prefix(&self) -> Option<&str> {
+        self.endpoint.key_prefix()
+    }
+
+    fn usage(&self) -> &'static Usage {
+        if self.lease_prefix().is_some() { &CUSTOM_KEY_USAGE } else { &USAGE }
+    }
+
     /// Whether keys are spread over several servers.
     pub(crate) fn is_cluster(&self) -> bool {
         self.endpoint.is_cluster()
@@ -335,11 +376,11 @@ impl LeaseStore for RedisStore {}
 
 impl sealed::Open for RedisStore {
     fn open(&self) -> io::Result<Box<dyn Session>> {
-        Ok(Box::new(RedisSession::new(self.endpoint.connection(&USAGE)?)))
+        Ok(Box::new(RedisSession::new(self.endpoint.connection(self.usage())?)))
     }
 
     fn open_with_listener(&self) -> io::Result<(Box<dyn Session>, Box<dyn Listener>)> {
-        let (connection, subscription) = self.endpoint.connection_and_subscription(&USAGE)?;
+        let (connection, subscription) = self.endpoint.connection_and_subscription(self.usage())?;
         Ok((Box::new(RedisSession::new(connection)), Box::new(RedisListener::new(subscription))))
     }
 

@@ -312,10 +312,10 @@ pub(crate) fn after_follow_up(
 
 /// What to do if a group has lost the quorum of the replicas that it has counted.
 pub(crate) fn recount_advice(group: &Group) -> String {
+    let term = if group.has_custom_key() { format!("{:?}", group.term()) } else { group.term().to_owned() };
     format!(
         "restore the missing replicas; only if they are shut down for good, and so cannot have a leader of their own, \
-         run HDEL {} counted on the primary",
-        group.term()
+         run HDEL {term} counted on the primary"
     )
 }
 

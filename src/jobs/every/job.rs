@@ -28,7 +28,7 @@ enum JobStore {
 
 impl EveryJob {
     pub(super) fn new(store: &dyn LeaseStore, group: Group, period: Period) -> Self {
-        let address = GroupAddress::new(store, group.name());
+        let address = GroupAddress::new(store, &group);
         let store = match store.backend() {
             Backend::Redis(store) => JobStore::Redis(Box::new(store.clone())),
             Backend::Memory(store) => {

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::streaks::failing_terms;
 use super::{fences, jobs, services};
-use crate::base::text::relative;
+use crate::base::text::{relative, under_prefix};
+use crate::election::model::NO_EXPIRY_ADVICE;
 use crate::election::{GroupKind, Reason, UNSTABLE_TERMS, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::{RunOutcome, TermEnd, TermRecord};
@@ -36,12 +37,25 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     let causes = [
         fences::with_rejections(group, of_work, check),
         unattended,
+        held_without_expiry(group),
         jobs::overrunning(group, check),
         jobs::leftovers(group),
         jobs::paused(group),
         jobs::disagreement(group),
     ];
     jobs::with_outcome(group, causes.into_iter().flatten().collect())
+}
+
+/// Another program may do the job under such a lock, so this is only a warning.
+fn held_without_expiry(group: &GroupSnapshot) -> Option<Problem> {
+    let status = &group.status;
+    if !status.has_foreign_holder() || status.lease.remaining.is_some() {
+        return None;
+    }
+    let summary = format!("No instance can lead group {}", group.name());
+    let cause = format!("Another program has set the key {} without an expiry.", status.lease.key);
+    let advice = format!("Find out what the key is for: {NO_EXPIRY_ADVICE}.");
+    Some(Problem::warning(ProblemKind::NoLeader, summary).cause(cause).advice(advice))
 }
 
 fn failing(group: &GroupSnapshot, check: Check) -> Option<Problem> {
@@ -139,8 +153,11 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
     }
     let problem = Problem::critical(ProblemKind::NoLeader, format!("Group {} has no leader", group.name()));
     let advice = match status.exists {
-        true => "Start an instance, or read the log of those that are running.",
-        false => "Check the name against taskrunner groups, or start an instance.",
+        true => "Start an instance, or read the log of those that are running.".to_owned(),
+        false => format!(
+            "Check the name against {}, or start an instance.",
+            under_prefix("taskrunner groups", status.lease_prefix())
+        ),
     };
     Some(problem.since(term.and_then(|term| term.ended_at)).cause(cause).advice(advice))
 }

@@ -305,6 +305,9 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
         Problem::critical(ProblemKind::Overdue, format!("Job {} is overdue", group.name())).since(due);
     let success = last_success(status);
     Some(match &status.lease.leader {
+        Some(_) if status.has_foreign_holder() => problem
+            .cause(format!("Another program holds its lease, and records no runs here. {success}"))
+            .advice("Check whether that program does the job. To let an instance take over, stop it."),
         Some(leader) => problem
             .cause(format!("Its leader, {}, has not started it. {success}", instance_name(&leader.id)))
             .advice(match status.job.is_embedded() {

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use crate::base::between;
-use crate::base::text::{counted, number, relative};
-use crate::election::instance_name;
+use crate::base::text::{counted, number, relative, under_prefix};
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::{Problem, ProblemKind};
@@ -33,7 +32,7 @@ impl Snapshot {
         if !(is_leftover && is_known && uses(group).is_empty() && self.uses_of(name).is_empty()) {
             return problem;
         }
-        let forget = GroupAction::Forget.command(name);
+        let forget = under_prefix(&GroupAction::Forget.command(name), group.status.lease_prefix());
         let offer =
             format!("If it is gone for good, run {forget} to delete its history, schedules and pauses.");
         if problem.command.is_some() {
@@ -65,7 +64,7 @@ fn uses(group: &GroupSnapshot) -> Vec<String> {
             )
         }),
         group.error.as_ref().map(|error| format!("records that cannot be read ({error})")),
-        group.status.lease.leader.as_ref().map(|leader| format!("a leader ({})", instance_name(&leader.id))),
+        group.status.leader_name().map(|leader| format!("a leader ({leader})")),
         some(group.status.standbys.len() as u64, "standby"),
         some(runners.fold(members, u64::max), "live instance"),
     ];

@@ -73,7 +73,7 @@ impl RecordSession for MemoryStore {
 
 fn sharded(state: &MemoryState) -> impl Iterator<Item = Group> {
     let live = state.memberships.iter().filter(|(_, record)| record.is_live(state.now()));
-    live.filter_map(|(name, _)| Group::new(name).ok())
+    live.filter_map(|(name, _)| Group::under(None, name).ok())
 }
 
 fn read(state: &MemoryState, lease: &str) -> RawRecord {

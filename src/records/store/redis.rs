@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 use std::time::Duration;
-use std::{io, mem};
+use std::{io, mem, slice};
 
 use redis::{Cmd, FromRedisValue, ToRedisArgs, Value, cmd};
 
 use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::base::{Instant, log};
 use crate::election::Leadership;
-use crate::election::model::{RelayedScript, keys};
+use crate::election::model::{RelayedScript, holder_text, keys};
 use crate::lua::lua;
 use crate::records::fields::{NAME, STOPPED};
 use crate::redis::{
@@ -50,6 +50,7 @@ pub(super) fn open(endpoint: &Endpoint) -> io::Result<Box<dyn RecordSession>> {
     Ok(Box::new(RedisRecords {
         connection: endpoint.connection(&USAGE)?,
         is_cluster: endpoint.is_cluster(),
+        lease_prefix: endpoint.key_prefix().map(str::to_owned),
         deadline: Instant::NEVER,
         fallback: None,
     }))
@@ -58,6 +59,7 @@ pub(super) fn open(endpoint: &Endpoint) -> io::Result<Box<dyn RecordSession>> {
 struct RedisRecords {
     connection: Connection,
     is_cluster: bool,
+    lease_prefix: Option<String>,
     deadline: Instant,
     fallback: Option<Fallback>,
 }
@@ -248,7 +250,7 @@ impl RedisRecords {
                 request.add(&query.command(groups));
             }
             for (groups, reply) in batch.chunks(GROUPS_PER_SCRIPT).zip(self.send(&request)) {
-                match self.parse_records(reply, groups.len()) {
+                match self.parse_records(reply, groups) {
                     Ok(found) => records.extend(found.into_iter().map(unless_empty)),
                     Err(error) if error.outcome() == Outcome::Refused => {
                         records.extend(groups.iter().map(|_| None));
@@ -273,7 +275,8 @@ impl RedisRecords {
                 if let Some(fallback) = self.fallback_for(lease) {
                     reply = fallback.complete_read(query, reply, began.elapsed());
                 }
-                records.push(self.parse_records(reply, 1).map(|mut found| found.remove(0)));
+                records
+                    .push(self.parse_records(reply, slice::from_ref(lease)).map(|mut found| found.remove(0)));
             }
             // A server that does not answer would cost the time limit again for every batch.
             if let Some(Err(error)) = records.last()
@@ -297,14 +300,14 @@ impl RedisRecords {
             // SCAN has no key and is never redirected, so this finds the node for it.
             self.call::<Value>(route, cmd("PTTL").arg(route))?;
         }
-        let (pattern, mut cursor) = (keys::scan_pattern(), "0".to_owned());
+        let (pattern, mut cursor) = (keys::scan_pattern(self.lease_prefix.as_deref()), "0".to_owned());
         loop {
             scan.steps += 1;
             let keys: Vec<Vec<u8>>;
             (cursor, keys) =
                 self.call(route, cmd("SCAN").arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]))?;
             let texts = keys.iter().filter_map(|key| str::from_utf8(key).ok());
-            for key in texts.filter_map(keys::recognize) {
+            for key in texts.filter_map(|key| keys::recognize(self.lease_prefix.as_deref(), key)) {
                 scan.add(key);
             }
             if cursor == "0" {
@@ -315,18 +318,21 @@ impl RedisRecords {
 
     /// For each primary, a key that it serves and that an election's ACL allows, and one of its ranges of slots.
     fn key_on_each_node(&mut self) -> Result<Vec<(String, RangeInclusive<i64>)>, CallError> {
-        let single = vec![(keys::route(""), 0..=16383)];
-        if !self.is_cluster {
+        let prefix = self.lease_prefix.clone();
+        let route = |label: &str| keys::route(prefix.as_deref(), label);
+        let single = vec![(route(""), 0..=16383)];
+        // A prefix with a hash tag puts all groups on one node.
+        if !self.is_cluster || prefix.as_deref().is_some_and(keys::has_hash_tag) {
             return Ok(single);
         }
         let mut ask = |key: &str| self.call::<Vec<Vec<Value>>>(key, cmd("CLUSTER").arg("SLOTS"));
-        let ranges = match ask(&keys::route("")) {
+        let ranges = match ask(&route("")) {
             // A sharded proxy has no such command, and scans all its shards itself.
             Err(error) if matches!(error.code(), Some(ErrorCode::UnknownCommand | ErrorCode::Generic)) => {
                 return Ok(single);
             }
             // That node may be down. The node of an unused slot is unknown, so this goes to any that answers.
-            Err(error) if error.outcome() != Outcome::Refused => ask(&keys::route("any"))?,
+            Err(error) if error.outcome() != Outcome::Refused => ask(&route("any"))?,
             ranges => ranges?,
         };
         let mut nodes = BTreeMap::new();
@@ -338,28 +344,28 @@ impl RedisRecords {
                 _ => return Err(self.connection.unexpected_reply()),
             }
         }
-        let keys = (0..u32::MAX).map(|number| keys::route(&number.to_string()));
+        let keys = (0..u32::MAX).map(|number| route(&number.to_string()));
         let found = nodes.into_values().filter_map(|slots| {
             Some((keys.clone().find(|key| slots.contains(&i64::from(slot(key.as_bytes()))))?, slots))
         });
         Ok(found.collect())
     }
 
-    /// The reply to a [`RecordQuery`] for this many groups.
-    fn parse_records(&self, reply: Reply, count: usize) -> Result<Vec<RawRecord>, CallError> {
+    /// The reply to a [`RecordQuery`] for these groups.
+    fn parse_records(&self, reply: Reply, leases: &[String]) -> Result<Vec<RawRecord>, CallError> {
         type GroupReply = (Option<Vec<u8>>, i64, Vec<(String, Vec<u8>)>);
         let (time, groups): (Option<u64>, Vec<Value>) = self.parse(reply)?;
-        if groups.len() != count {
+        if groups.len() != leases.len() {
             return Err(self.connection.unexpected_reply());
         }
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        let parse_group = |group| {
+        let parse_group = |(group, lease): (Value, &String)| {
             let (holder, left, fields): GroupReply = self.parse(Ok(group))?;
             let remaining = u64::try_from(left).ok().map(Duration::from_millis);
             let fields = fields.into_iter().map(|(name, value)| (name, text(value))).collect();
-            Ok(RawRecord { time, holder: holder.map(text), remaining, fields })
+            Ok(RawRecord { time, holder: holder.map(|value| holder_text(lease, &value)), remaining, fields })
         };
-        groups.into_iter().map(parse_group).collect()
+        groups.into_iter().zip(leases).map(parse_group).collect()
     }
 
     fn call<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, CallError> {

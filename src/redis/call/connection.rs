@@ -21,7 +21,7 @@ use crate::redis::endpoint::cluster::{ClusterMap, Redirect};
 use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, ErrorClass, Misconfigured, Outcome, TOO_LARGE, failed};
 use crate::redis::error_code::ErrorCode;
-use crate::redis::server_error::{Usage, classify};
+use crate::redis::server_error::Usage;
 use crate::redis::wire::stream::Stream;
 
 /// How many servers have a connection at once. Nodes that lie about others can cause no more.
@@ -187,7 +187,8 @@ impl Connection {
     pub(super) fn reply(&self, what: &str, address: Option<&Address>, result: RawReply) -> Reply {
         match (result?, address) {
             (Value::ServerError(error), Some(address)) => {
-                let (class, text) = classify(&error, self.connector.usage.rights);
+                let (class, text) =
+                    self.connector.usage.classify(&error, self.connector.endpoint.key_prefix());
                 Err(CallError::new(Outcome::Refused, class, format!("{address} refused {what}: {text}"))
                     .with_code(ErrorCode::of(&error)))
             }

@@ -67,8 +67,13 @@ impl ServerConnections {
 }
 
 impl QueueStore {
-    /// Fails if a cluster could not keep the queue's keys in one slot. Does not connect.
+    /// Fails under a lease prefix, or if a cluster could not keep the queue's keys in one slot. Does not connect.
     pub(crate) fn new(redis: RedisStore, group: &str, queue: &Queue) -> Result<Self, Error> {
+        if redis.lease_prefix().is_some() {
+            return Err(Error::options(
+                "the task queue cannot use a lease prefix, because its keys are fixed; use the prefix only for elections",
+            ));
+        }
         let (prefix, name) = queue.names(group);
         let keys = QueueKeys::new(group, prefix, name, redis.is_cluster());
         if keys.is_cluster {

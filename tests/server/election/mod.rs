@@ -7,6 +7,7 @@ mod failing_jobs;
 pub(crate) mod fencing;
 mod following;
 mod history;
+mod lease_prefix;
 mod one_leader;
 mod shards;
 pub(crate) mod standbys;

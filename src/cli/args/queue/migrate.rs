@@ -17,6 +17,8 @@ Exit status:
   2  invalid option or URL";
 
 #[derive(clap::Args)]
+// The queue refuses a lease prefix, and says why.
+#[command(mut_arg("lease_prefix", |arg| arg.hide(true)))]
 pub(crate) struct MigrateOptions {
     #[command(flatten)]
     pub(crate) target: GroupOptions,

@@ -10,7 +10,10 @@ const HEADINGS: [(&str, &[&str]); 6] = [
     ("Failures", &["retries", "retry_delay", "on_failure", "notify", "capture"]),
     ("Stopping", &["grace", "finish", "linger"]),
     ("This instance", &["name", "priority", "http", "try_once", "try_for"]),
-    ("The lease", &["wait", "jitter", "safety_margin", "on_renew_error", "strict", "longest_ttl"]),
+    (
+        "The lease",
+        &["lease_prefix", "wait", "jitter", "safety_margin", "on_renew_error", "strict", "longest_ttl"],
+    ),
     ("TLS", &["ca", "cert", "key"]),
 ];
 

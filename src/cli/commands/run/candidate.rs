@@ -12,7 +12,7 @@ use crate::cli::process::{
     CHECK_INTERVAL, EarlyExit, Holder, KEEPER_ALLOWANCE, Signals, Term, report_unless_logged,
 };
 use crate::election::{
-    Builder, Elector, Error, ErrorKind, Event, Leadership, Operation, Status, is_record_inaccessible,
+    Builder, Elector, Error, ErrorKind, Event, Leader, Leadership, Operation, Status, is_record_inaccessible,
 };
 
 /// Shorter waits are not reported.
@@ -138,7 +138,7 @@ impl<'a> Candidate<'a> {
         }
         match &status.leader {
             Some(leader) if self.options.tries_once() => {
-                Err(EarlyExit::NotLeader(format!("{} leads", leader.id)))
+                Err(EarlyExit::NotLeader(format!("{} leads", self.name_of(leader))))
             }
             _ => Ok(()),
         }
@@ -152,11 +152,16 @@ impl<'a> Candidate<'a> {
         match (leader, status.failing_since.and(status.last_error)) {
             _ if status.counters.promotions > 0 => Ok(()),
             (Some(leader), _) if leader.id != self.elector.id() => {
-                Err(EarlyExit::NotLeader(format!("{} leads", leader.id)))
+                Err(EarlyExit::NotLeader(format!("{} leads", self.name_of(&leader))))
             }
             (_, Some((error, _))) => Err(error.into()),
             _ => Err(EarlyExit::NotLeader("this instance did not become the leader in time".to_owned())),
         }
+    }
+
+    fn name_of<'l>(&self, leader: &'l Leader) -> &'l str {
+        let is_foreign = leader.token.is_none() && self.options.target.server.lease_prefix.is_some();
+        if is_foreign { "another program" } else { &leader.id }
     }
 
     /// What this instance is waiting for. Redis errors are left to the elector's log.
@@ -165,7 +170,7 @@ impl<'a> Candidate<'a> {
         match &status.leader {
             _ if status.failing_since.is_some() => None,
             Some(leader) if leader.id != self.elector.id() => {
-                Some(format!("waiting for {}, which leads group {group:?}", leader.id))
+                Some(format!("waiting for {}, which leads group {group:?}", self.name_of(leader)))
             }
             None if self.options.lease.strict.is_some() && status.has_answered => Some(format!(
                 "waiting for the lease of group {group:?}; if Redis may have lost data, strict mode withholds it for the longest ttl"

@@ -12,7 +12,7 @@ use crate::base::log::{self, WarnOnce};
 use crate::base::millis;
 use crate::election::model::{
     Action, Answer, CountedReplicas, DataSetId, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
-    ScriptReply, StrictHolder, Strictness, parse_token,
+    ScriptReply, StrictHolder, Strictness, holder_text, parse_token,
 };
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
 
@@ -117,9 +117,16 @@ pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Res
         Err(error) => {
             let lease = operation.group.lease();
             let term = operation.group.term();
-            let advice = format!(
-                "the lease key {lease} must be a string and the term key {term} a hash; delete the one that has another type"
-            );
+            let advice = if operation.group.has_custom_key() {
+                format!(
+                    "nobody can lead, because the lease key {lease:?} is not a string or the term key {term:?} is not a hash; \
+                     if another program needs that key, choose another lease prefix or group name"
+                )
+            } else {
+                format!(
+                    "the lease key {lease} must be a string and the term key {term} a hash; delete the one that has another type"
+                )
+            };
             Some(Err(explain_wrong_type(error, advice)))
         }
     }
@@ -258,7 +265,7 @@ fn parse_lease(operation: &LeaseOperation, holder: &Value, left: &Value) -> Opti
     } else if holder.strip_prefix(PARKED_PREFIX.as_bytes()) == Some(own_id) {
         InstanceId::from(&*format!("{PARKED_PREFIX}{}", operation.id))
     } else {
-        InstanceId::from(&*shortened(&String::from_utf8_lossy(holder)))
+        InstanceId::from(&*shortened(&holder_text(operation.group.lease(), holder)))
     };
     Some(HeldLease { holder, token: None, remaining: parse_remaining(left)?, strict: None })
 }

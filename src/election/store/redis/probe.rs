@@ -2,9 +2,9 @@
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
+use super::RedisStore;
 use super::listener::RedisListener;
 use super::session::RedisSession;
-use super::{RedisStore, USAGE};
 use crate::election::model::{Error, Group, keys};
 use crate::election::store::{LentSession, Listener, Session};
 use crate::redis::{CallError, Deadline, ErrorCode, Request};
@@ -19,13 +19,13 @@ impl Probe {
     /// A new connection and a listener, as an elector opens them.
     pub(crate) fn with_listener(store: &RedisStore) -> Result<(Self, impl Listener), Error> {
         let (connection, subscription) =
-            store.endpoint.connection_and_subscription(&USAGE).map_err(Error::session)?;
+            store.endpoint.connection_and_subscription(store.usage()).map_err(Error::session)?;
         Ok((Self(RedisSession::new(connection)), RedisListener::new(subscription)))
     }
 
     /// Takes one of the store's idle probes, or opens a new one.
     pub(crate) fn lend(store: &RedisStore) -> Result<LentSession<'_, Self>, Error> {
-        let open = || Ok(Box::new(Self(RedisSession::new(store.endpoint.connection(&USAGE)?))));
+        let open = || Ok(Box::new(Self(RedisSession::new(store.endpoint.connection(store.usage())?))));
         LentSession::new(store.kept.as_deref(), open)
     }
 
@@ -33,7 +33,7 @@ impl Probe {
         &mut self.0
     }
 
-    /// The INFO of the server that has this key. Empty if the user may not read it.
+    /// The INFO of the server that has this key, which must not hold the user's data. Empty if the user may not read INFO.
     pub(crate) fn info(&mut self, key: &str, deadline: &Deadline) -> Result<String, CallError> {
         self.call(key, cmd("EVAL").arg(INFO).arg(1).arg(key), deadline)
     }

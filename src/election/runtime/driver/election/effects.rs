@@ -13,8 +13,8 @@ use super::{AnnouncedTerm, Election, ElectionStage, IoRequest, MachineDecision};
 use crate::base::{Instant, log};
 use crate::election::leadership::{Event, Leadership};
 use crate::election::model::{
-    Action, Demotion, EndReason, Error, InstanceId, Leader, LeaseOperation, Operation, Reason, Role,
-    Strictness, UnfinishedJob,
+    Action, Demotion, EndReason, Error, InstanceId, Leader, LeaseOperation, NO_EXPIRY_ADVICE, Operation,
+    Reason, Role, Strictness, UnfinishedJob,
 };
 use crate::election::rules::machine::{Effect, Input, UnreleasedLease};
 use crate::election::runtime::callbacks::queue::DemoteOutcome;
@@ -381,12 +381,20 @@ impl Election {
 
     /// Reports a lease whose key never expires. It blocks every takeover until somebody deletes it.
     fn report_lease_without_expiry(&mut self, operation: Operation, holder: &InstanceId) {
-        let message = format!(
-            "the lease of group {:?} is held by {holder} without an expiry, so it never ends; \
-             delete the key {} if nobody needs it",
-            self.group().name(),
-            self.group().lease(),
-        );
+        let group = self.group().name();
+        let lease = self.group().lease();
+        let message = if self.group().has_custom_key() {
+            // The value may be the user's data, so it stays out of the log.
+            format!(
+                "no instance can lead group {group:?}, because another program has set the key {lease:?} without an expiry; \
+                 {NO_EXPIRY_ADVICE}"
+            )
+        } else {
+            format!(
+                "the lease of group {group:?} is held by {holder} without an expiry, so it never ends; \
+                 delete the key {lease} if nobody needs it"
+            )
+        };
         self.report_store_error(Error::misconfigured(operation, message));
     }
 
