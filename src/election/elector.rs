@@ -135,7 +135,8 @@ impl Elector {
     ///
     /// # Errors
     ///
-    /// - [`Timeout`](ErrorKind::Timeout) after the timeout.
+    /// - [`Timeout`](ErrorKind::Timeout) after the timeout. If Redis is refusing this instance or is unreachable, that
+    ///   error is the [source](std::error::Error::source).
     /// - [`Stopped`](ErrorKind::Stopped) if the elector was stopped cleanly.
     /// - The error that [`stop`](Self::stop) returned, if the stop failed.
     /// - [`Crashed`](ErrorKind::Crashed) if a thread of the elector has panicked.
@@ -403,7 +404,7 @@ impl Elector {
             Err(RecvTimeoutError::Timeout) => {
                 let message =
                     format!("could not look up the leader of group {:?} in time", self.election.group.name());
-                Err(Error::new(ErrorKind::Timeout, message))
+                Err(self.timeout_error(message))
             }
         }
     }
@@ -451,6 +452,10 @@ impl Elector {
         self.wait_for_release(&answer)
     }
 
+    fn timeout_error(&self, message: String) -> Error {
+        Error::new(ErrorKind::Timeout, message).with_optional_source(self.election.shared.store_failure())
+    }
+
     /// Waits until the driver answers that the lease is released, or why it is not.
     fn wait_for_release(&self, answer: &Receiver<Result<(), Error>>) -> Result<(), Error> {
         match self.runtime.wait_for_release(answer, self.runtime.timing.release_limit()) {
@@ -464,7 +469,7 @@ impl Elector {
                     self.election.group.name(),
                     self.runtime.timing.ttl,
                 );
-                Err(Error::new(ErrorKind::Timeout, message))
+                Err(self.timeout_error(message))
             }
         }
     }

@@ -133,6 +133,8 @@ pub(super) struct ElectorState {
     pub(super) outcome: Option<Result<(), Error>>,
     /// Why this instance cannot lead until somebody changes something.
     obstacle: Option<Error>,
+    /// The error of the last operation on the lease that has failed.
+    last_failed_operation: Option<Error>,
     /// Without the fields that depend on the clock, which [`SharedState::status`] adds.
     pub(super) status: Status,
     measurements: Measurements,
@@ -232,6 +234,14 @@ impl ElectorState {
     /// Whether the job has outlived its grace period, or the elector has ended.
     pub(super) fn has_given_up_on_job(&self) -> bool {
         self.status.overrun.is_some() || self.outcome.is_some()
+    }
+
+    /// Why the store keeps this instance from leading. `None` once that has passed.
+    fn store_failure(&self) -> Option<Error> {
+        match self.status.failing_since {
+            Some(_) => self.last_failed_operation.clone(),
+            None => self.obstacle.clone(),
+        }
     }
 
     /// Fails if waiting for a term is pointless: the elector has ended, or an overrun keeps this instance from
@@ -358,7 +368,9 @@ impl SharedState {
             }
             let left = deadline.time_left();
             if left.is_zero() {
-                return Err(Error::timeout(timeout.unwrap_or_default()));
+                return Err(
+                    Error::timeout(timeout.unwrap_or_default()).with_optional_source(state.store_failure())
+                );
             }
             state = self.wait_for_change(state, left);
         }
@@ -517,6 +529,16 @@ impl SharedState {
 
     pub(crate) fn obstacle(&self) -> Option<Error> {
         self.lock().obstacle.clone()
+    }
+
+    /// Keeps the error for waits that time out. The status will not do, since its last error may be a job's.
+    pub(crate) fn set_last_failed_operation(&self, error: Error) {
+        self.lock().last_failed_operation = Some(error);
+    }
+
+    /// The source for the error of a wait that has timed out.
+    pub(crate) fn store_failure(&self) -> Option<Error> {
+        self.lock().store_failure()
     }
 
     /// Changes the status. Wakes the waiting threads if an overrun has begun or ended.

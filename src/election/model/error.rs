@@ -144,7 +144,7 @@ impl Error {
         self.with_cause(Cause::Ours(Box::new(source)))
     }
 
-    fn with_optional_source(self, source: Option<impl StdError + Send + Sync + 'static>) -> Self {
+    pub(crate) fn with_optional_source(self, source: Option<impl StdError + Send + Sync + 'static>) -> Self {
         match source {
             Some(source) => self.with_source(source),
             None => self,
@@ -454,6 +454,12 @@ impl Error {
             Operation::Register => "update the membership of",
         };
         Self::call_failed(operation, format!("could not {action} group {group:?}"), error)
+    }
+
+    /// The source of a timeout, if the last operation on the lease has failed.
+    pub(crate) fn store_failing(group: &str, error: CallError) -> Self {
+        Self::new(error.class().into(), format!("the last request for group {group:?} failed"))
+            .with_source(error)
     }
 
     /// A run was not recorded, although no call has failed.

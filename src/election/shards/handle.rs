@@ -226,9 +226,11 @@ impl Shards {
     ///
     /// # Errors
     ///
-    /// - [`Timeout`](ErrorKind::Timeout) if the handover is not complete. It continues in the background.
+    /// - [`Timeout`](ErrorKind::Timeout) if the handover is not complete. It continues in the background. If an error
+    ///   occurred meanwhile, it is the source.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
     pub fn set_candidate(&self, is_candidate: bool) -> Result<(), Error> {
+        let called_at = Instant::now();
         let (done, answer) = bounded(1);
         self.send(ShardsCommand::SetCandidate(is_candidate, done))?;
         if is_candidate {
@@ -247,7 +249,7 @@ impl Shards {
              leader work still runs, or the store does not answer",
             self.runtime.group.name(),
         );
-        Err(Error::new(ErrorKind::Timeout, message))
+        Err(Error::new(ErrorKind::Timeout, message).with_optional_source(self.cause_of_timeout(called_at)))
     }
 
     /// Whether this process should keep running, for a liveness probe. Blocks for at most a second.

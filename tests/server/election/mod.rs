@@ -14,3 +14,4 @@ pub(crate) mod standbys;
 mod stopping;
 mod succession;
 mod takeover;
+mod timeouts;

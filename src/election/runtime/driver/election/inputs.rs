@@ -298,6 +298,7 @@ impl Election {
     fn note_failed_operation(&self, error: &CallError) {
         let now = Instant::now();
         self.shared.measure(|measurements| measurements.failed(error.class()));
+        self.shared.set_last_failed_operation(Error::store_failing(self.group().name(), error.clone()));
 
         let renewal_error = self.retried_renewal_error(error);
         if let Some(error) = &renewal_error {
