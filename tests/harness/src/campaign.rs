@@ -11,7 +11,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::Process;
-use super::command_line::program;
+use super::command_line::{prefix_option, program};
 use super::history::History;
 
 /// How many of the last events a failure shows, and how many of the last readings.
@@ -72,6 +72,7 @@ impl Campaign {
     pub fn start(group: &str, url: &str, args: &[&str]) -> Self {
         let mut command = Command::new(program());
         command.args(["campaign", "--group", group, "--redis", url, "--format", "json"]).args(args);
+        command.args(prefix_option());
         Self::spawn(command)
     }
 

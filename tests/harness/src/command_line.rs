@@ -4,6 +4,7 @@ use std::env;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 
+use super::prefix::lease_prefix;
 use super::server::free_port;
 use super::{Process, run};
 
@@ -15,8 +16,16 @@ pub(crate) fn program() -> PathBuf {
 
 pub fn taskrunner(args: &[&str]) -> Command {
     let mut command = Command::new(program());
-    command.args(args).env_remove("REDIS_URL").env_remove("RUST_LOG").stdin(Stdio::null());
+    let (options, users_command) =
+        args.split_at(args.iter().position(|arg| *arg == "--").unwrap_or(args.len()));
+    command.args(options).args(prefix_option()).args(users_command);
+    command.env_remove("REDIS_URL").env_remove("RUST_LOG").stdin(Stdio::null());
     command
+}
+
+/// The option for the [`lease_prefix`] of this test run.
+pub(crate) fn prefix_option() -> Option<String> {
+    lease_prefix().map(|prefix| format!("--lease-prefix={prefix}"))
 }
 
 /// The program, with no signal ignored. A shell that runs the tests in the background makes them ignore some.

@@ -14,12 +14,22 @@ use taskrunner::election::{
 
 #[cfg(unix)]
 pub use self::on_server::*;
+use super::prefix::lease_prefix;
 use super::{CAP, eventually, wait_until};
 
 pub const MS: Duration = Duration::from_millis(1);
 
+/// The store at this URL, with the [`lease_prefix`] of this test run.
+pub fn store_at(url: &str) -> RedisStore {
+    let store = RedisStore::open(url).expect("a good url");
+    match lease_prefix() {
+        Some(prefix) => store.with_lease_prefix(prefix),
+        None => store,
+    }
+}
+
 pub fn builder(url: &str, group: &str) -> Builder {
-    Elector::builder(RedisStore::open(url).expect("a good url"), group)
+    Elector::builder(store_at(url), group)
 }
 
 /// A ttl so long that the lease does not expire and is not renewed within [`CAP`]: whatever happens has another cause.
@@ -128,12 +138,20 @@ pub fn attempts(elector: &Elector, times: u64) {
 
 /// The lease key of a group, computed by an elector that does not touch the test's server.
 pub fn key_of(group: &str) -> String {
+    if let Some(prefix) = lease_prefix() {
+        return format!("{prefix}{group}");
+    }
     Elector::builder(MemoryStore::new(), group).start().expect("good options").key().to_owned()
 }
 
 /// The term key that belongs to a lease key.
 pub fn term_of(key: &str) -> String {
-    format!("{{{key}}}:term")
+    beside(key, "term")
+}
+
+/// Another key of the group with this lease key.
+pub fn beside(key: &str, suffix: &str) -> String {
+    if lease_prefix().is_some() { format!("{key}:{{{key}}}:{suffix}") } else { format!("{{{key}}}:{suffix}") }
 }
 
 /// The token of a promotion.

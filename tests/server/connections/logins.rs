@@ -59,7 +59,9 @@ fn the_documentation_names_the_rights_that_are_tested() {
 pub(crate) fn set_user(server: &Server, user: &str, rights: &[&str]) {
     server.command(&["ACL", "DELUSER", user]);
     let password = format!(">{user}");
-    let command = [&["ACL", "SETUSER", user, "on", &password], rights].concat();
+    let rights = Vec::from_iter(rights.iter().map(|rule| harness::prefix::acl(rule)));
+    let mut command = vec!["ACL", "SETUSER", user, "on", &password];
+    command.extend(rights.iter().map(String::as_str));
     assert_eq!(server.command(&command).text(), "OK");
 }
 

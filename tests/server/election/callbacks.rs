@@ -8,13 +8,13 @@ use std::{process, thread};
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use harness::electors::{
-    MS, SAFE_TTL, builder, expiring, leads, long_lease, next, side_by_side, wait_for_errors,
+    MS, SAFE_TTL, builder, expiring, leads, long_lease, next, side_by_side, store_at, wait_for_errors,
 };
 use harness::leaks::{GROWTH_BOUND_KB, expect_growth_below};
 use harness::procfs::memory_kb;
 use harness::{CAP, Proxy, Server, eventually, in_own_process, rounds, unique_group, wait_until};
 use taskrunner::election::{
-    Builder, Elector, ErrorKind, Event, Inspection, Reason, RedisStore, RenewErrorPolicy, inspect,
+    Builder, Elector, ErrorKind, Event, Inspection, Reason, RenewErrorPolicy, inspect,
 };
 
 #[test]
@@ -338,7 +338,7 @@ fn who_leads_is_a_whole_answer_while_leaders_change() {
         thread::spawn(move || tokens(&events))
     };
     let terms = electors.each_ref().map(tokens_of);
-    let (is_over, store) = (AtomicBool::new(false), RedisStore::open(&server.url()).expect("a good url"));
+    let (is_over, store) = (AtomicBool::new(false), store_at(&server.url()));
     let answered = AtomicU64::new(0);
     let ask = |ask: &dyn Fn() -> Inspection| {
         let mut answers = Vec::new();

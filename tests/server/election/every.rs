@@ -4,7 +4,7 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, unbounded};
-use harness::electors::{MS, SAFE_TTL, expect_listeners, key_of, leads, long_lease, term_of};
+use harness::electors::{MS, SAFE_TTL, expect_listeners, key_of, leads, long_lease, store_at, term_of};
 use harness::warnings::warnings;
 use harness::{CAP, Gate, Proxy, Server, eventually, in_own_process, wait_until};
 use taskrunner::election::{Builder, Elector, Operation, RunOutcome, group_status, history};
@@ -21,7 +21,9 @@ fn start(builder: Builder, period: Duration) -> (Elector, Receiver<()>) {
 }
 
 fn wait_for_success(server: &Server) {
-    wait_until(|| group_status(&server.url(), "report").expect("it answers").last_success.is_some());
+    wait_until(|| {
+        group_status(&store_at(&server.url()), "report").expect("it answers").last_success.is_some()
+    });
 }
 
 #[test]
@@ -44,7 +46,8 @@ fn a_run_takes_at_most_six_round_trips_and_nothing_is_sent_between_runs() {
 
     let (rarely, _runs) = start(long_lease(&url, "report"), DECADE);
     wait_until(|| {
-        group_status(&url, "report").expect("it answers").schedule.as_deref() == Some("every 3650d")
+        group_status(&store_at(&url), "report").expect("it answers").schedule.as_deref()
+            == Some("every 3650d")
     });
     expect_listeners(&mut server.admin(), rarely.key(), 1);
     // The election checks its lease once more after subscribing.
@@ -110,7 +113,10 @@ fn a_result_is_recorded_during_a_stop_once_redis_is_back() {
         thread::sleep(500 * MS);
         proxy.refuse(false);
     });
-    assert_eq!(history(&server.url(), "report").expect("it answers").runs[0].outcome, RunOutcome::Succeeded);
+    assert_eq!(
+        history(&store_at(&server.url()), "report").expect("it answers").runs[0].outcome,
+        RunOutcome::Succeeded
+    );
 }
 
 #[test]
@@ -166,7 +172,7 @@ fn a_rolling_deploy_that_changes_the_period_gets_no_warning() {
         expect_listeners(&mut server.admin(), new.key(), 2);
         old.stop().expect("a clean stop");
         wait_until(|| {
-            group_status(&server.url(), "report").expect("it answers").schedule.as_deref()
+            group_status(&store_at(&server.url()), "report").expect("it answers").schedule.as_deref()
                 == Some("every 3650d")
         });
         assert_eq!(logged.with(""), [""; 0]);
@@ -193,7 +199,7 @@ fn the_pause_after_a_death_counts_from_the_last_renewal() {
         ]);
 
         let _elector = start(long_lease(&server.url(), "report").retry_backoff(|_| PAUSE), DECADE);
-        let status = || group_status(&server.url(), "report").expect("it answers");
+        let status = || group_status(&store_at(&server.url()), "report").expect("it answers");
         wait_until(|| status().next_due.is_some());
         assert_eq!(status().last_run.expect("a run").outcome != RunOutcome::Abandoned, has_passed);
     }

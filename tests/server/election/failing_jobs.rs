@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use harness::command_line::taskrunner;
-use harness::electors::{SAFE_TTL, leads, long_lease, side_by_side, term_of};
+use harness::electors::{SAFE_TTL, leads, long_lease, side_by_side, store_at, term_of};
 use harness::{CAP, Server, eventually, run};
 use taskrunner::election::{
     Elector, Error, ErrorKind, Leadership, Reason, Shards, TermEnd, WorkResult, history, inspect_shards,
@@ -75,7 +75,7 @@ impl Case {
             }
         };
         let handle = if self.is_sharded {
-            let builder = Shards::builder(url, self.group(), ["only"])
+            let builder = Shards::builder(store_at(url), self.group(), ["only"])
                 .ttl(SAFE_TTL)
                 .wait(4 * CAP)
                 .heartbeat(heartbeat)
@@ -86,7 +86,7 @@ impl Case {
             let builder = if start == Start::Lead { builder.lead(move |_, it| job(&it)) } else { builder };
             Handle::Shards(Box::new(builder.start().expect("valid options")))
         } else {
-            let builder = Elector::builder(url, self.group())
+            let builder = Elector::builder(store_at(url), self.group())
                 .ttl(SAFE_TTL)
                 .wait(4 * CAP)
                 .heartbeat(heartbeat)
@@ -139,12 +139,12 @@ impl Case {
         assert_eq!(broken.demotions.recv_timeout(CAP), Ok(reason), "{self:?}");
         let (last_error, metrics, term_key) = match &broken.handle {
             Handle::Elector(it) => {
-                let terms = history(&url, it.group()).expect("it answers").terms;
+                let terms = history(&store_at(&url), it.group()).expect("it answers").terms;
                 assert_eq!(terms[1].end, Some(TermEnd::Released(reason)), "{self:?}");
                 (it.status().last_error, it.metrics(), term_of(it.key()))
             }
             Handle::Shards(it) => {
-                let shard = inspect_shards(&url, it.group()).expect("it answers").shards.remove(0);
+                let shard = inspect_shards(&store_at(&url), it.group()).expect("it answers").shards.remove(0);
                 (it.status().last_error, it.metrics(), format!("{}:term", shard.key))
             }
         };
@@ -186,7 +186,7 @@ fn status_shows_the_start_of_the_last_error_as_plain_text() {
     let leadership = leads(&elector);
     leadership.fail(format!("disk\n\x1b[2Jfull {}", "x".repeat(100_000)));
     eventually(CAP, || {
-        history(&server.url(), "job").expect("it answers").terms[0].ended_at.ok_or("not released")
+        history(&store_at(&server.url()), "job").expect("it answers").terms[0].ended_at.ok_or("not released")
     });
     let status = |format| {
         let output =

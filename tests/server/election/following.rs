@@ -1,10 +1,10 @@
 //! Metadata and observers on a real server.
 
-use harness::electors::{LONG, MS, builder, expect_listeners, holder, leads, long_lease, term_of};
+use harness::electors::{LONG, MS, builder, expect_listeners, holder, leads, long_lease, store_at, term_of};
 use harness::go::GoInstance;
 use harness::procfs::our_threads;
-use harness::{CAP, Proxy, Server, eventually, in_own_process};
-use taskrunner::election::{RedisStore, Strict, inspect};
+use harness::{CAP, Proxy, Server, eventually, in_own_process, prefix};
+use taskrunner::election::{Strict, inspect};
 
 /// The permissions that the last release documents for an election.
 pub(crate) const RELEASED: &str =
@@ -12,7 +12,7 @@ pub(crate) const RELEASED: &str =
 
 /// Creates a user who may run these commands on the election's keys, and returns its URL.
 pub(crate) fn login(server: &Server, user: &str, commands: &str) -> String {
-    let keys = "~taskrunner:leader:* ~{taskrunner:leader:* &taskrunner:leader:*";
+    let keys = prefix::acl("~taskrunner:leader:* ~{taskrunner:leader:* &taskrunner:leader:*");
     let line = format!("ACL SETUSER {user} on >secret resetchannels -@all {keys} {commands}");
     assert_eq!(server.command(&Vec::from_iter(line.split(' '))).text(), "OK");
     format!("redis://{user}:secret@{}", server.address())
@@ -57,7 +57,7 @@ fn a_strict_leader_publishes_metadata_too() {
     let server = Server::start();
     let strict = builder(&server.url(), "api").ttl(300 * MS).wait(50 * MS).strict(Strict::replicas(0));
     let _leader = strict.metadata("one:80").start().expect("valid options");
-    let store = RedisStore::open(&server.url()).expect("a valid URL");
+    let store = store_at(&server.url());
     let leader = eventually(CAP, || inspect(&store, "api").expect("it answers").leader.ok_or(()));
     assert_eq!(leader.metadata.as_deref(), Some("one:80"));
 }

@@ -4,8 +4,8 @@ mod commands;
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use harness::electors::{LONG, MS, key_of, leads, long_lease, renews_now, term_of};
-use harness::{CAP, Cluster, Proxy, Server, eventually};
+use harness::electors::{LONG, MS, key_of, leads, long_lease, renews_now, store_at, term_of};
+use harness::{CAP, Cluster, Proxy, Server, eventually, prefix};
 use taskrunner::election::{
     Elector, ErrorKind, Fence, GroupKind, LeaseStore, MemoryStore, PeriodicRun, Reason, RedisStore, RunLog,
     RunOutcome, Shards, TermEnd, group_status, groups, history, once_per,
@@ -13,13 +13,9 @@ use taskrunner::election::{
 
 use crate::connections::logins::{rights, set_user};
 
-fn open(url: &str) -> RedisStore {
-    RedisStore::open(url).expect("a good URL")
-}
-
 fn as_user(server: &Server, rights: &[&str]) -> RedisStore {
     set_user(server, "svc", rights);
-    open(&server.url().replace("//", "//svc:svc@"))
+    store_at(&server.url().replace("//", "//svc:svc@"))
 }
 
 fn leader(store: &(impl LeaseStore + Clone), group: &str) -> Elector {
@@ -88,15 +84,16 @@ fn terms_and_runs_are_recorded_under_the_minimal_acl_and_in_memory() {
 #[test]
 fn records_listings_and_fences_work_on_a_cluster() {
     let cluster = Cluster::start();
-    records_terms_and_runs(&open(&cluster.url()));
+    records_terms_and_runs(&store_at(&cluster.url()));
     let names = ["a", "b", "c", "d", "e", "f", "g", "h", "job"];
-    let electors = names.map(|name| leader(&open(&cluster.url()), name));
+    let electors = names.map(|name| leader(&store_at(&cluster.url()), name));
     let nodes = names.map(|name| cluster.master_of(cluster.slot(&key_of(name))));
     assert!(nodes.iter().any(|node| *node != nodes[0]));
-    let found = groups(&open(&cluster.url())).expect("readable");
+    let found = groups(&store_at(&cluster.url())).expect("readable");
     assert_eq!(found.iter().filter_map(|it| it.name.as_deref()).collect::<Vec<_>>(), names);
 
-    let client = redis::Client::open(cluster.node(nodes[0]).url()).expect("a good URL");
+    let client =
+        redis::Client::open(prefix::unrestricted(&cluster.node(nodes[0]).url())).expect("a good URL");
     let (fence, mut connection) =
         (Fence::by_lease(&leads(&electors[0])), client.get_connection().expect("it is up"));
     let mut write = |key: &str| fence.exec(&mut connection, &[key], redis::pipe().set(key, 1));
@@ -125,7 +122,7 @@ fn lists_shards_once_and_leaders_with_metadata(store: &(impl LeaseStore + Clone)
 
 #[test]
 fn a_sharded_group_is_listed_once_and_a_leader_with_its_metadata() {
-    lists_shards_once_and_leaders_with_metadata(&open(&Server::start().url()));
+    lists_shards_once_and_leaders_with_metadata(&store_at(&Server::start().url()));
     lists_shards_once_and_leaders_with_metadata(&MemoryStore::new());
 }
 
@@ -133,7 +130,7 @@ fn a_sharded_group_is_listed_once_and_a_leader_with_its_metadata() {
 #[ignore = "slow"]
 fn the_record_keeps_fifty_terms_and_runs_and_the_last_success() {
     let server = Server::start();
-    let store = open(&server.url());
+    let store = store_at(&server.url());
     once_per(&store, "job", MS, |_| Ok(())).expect("it succeeds");
     let success = group_status(&store, "job").expect("readable").last_success.expect("recorded");
     let (mut tokens, mut sizes) = (Vec::new(), Vec::new());
@@ -165,9 +162,9 @@ fn renewals_write_no_record() {
 #[test]
 fn a_write_gives_up_in_an_outage_and_can_be_repeated_afterwards() {
     let server = Server::start();
-    let (store, proxy) = (open(&server.url()), Proxy::to(&server));
+    let (store, proxy) = (store_at(&server.url()), Proxy::to(&server));
     let (elector, log) =
-        (leader(&store, "job"), RunLog::open(&open(&proxy.url()), "job").expect("a good name"));
+        (leader(&store, "job"), RunLog::open(&store_at(&proxy.url()), "job").expect("a good name"));
     let run = log.start(&leads(&elector), None).expect("it leads");
     proxy.refuse(true);
     proxy.reset_all();
@@ -181,7 +178,7 @@ fn a_write_gives_up_in_an_outage_and_can_be_repeated_afterwards() {
 fn the_server_rejects_a_write_that_arrives_after_a_newer_one_or_in_another_term() {
     const WRITE: &str = include_str!(concat!(env!("OUT_DIR"), "/lua/records/store/scripts/write_record.lua"));
     let server = Server::start();
-    let elector = leader(&open(&server.url()), "job");
+    let elector = leader(&store_at(&server.url()), "job");
     let (token, lease) = (leads(&elector).token(), elector.key());
     let write = |token: u64, revision| {
         server
@@ -206,7 +203,7 @@ fn the_server_rejects_a_write_that_arrives_after_a_newer_one_or_in_another_term(
 #[test]
 fn terms_and_successes_of_an_older_version_appear_between_ours() {
     let server = Server::start();
-    let (store, term_key) = (open(&server.url()), term_of(&key_of("job")));
+    let (store, term_key) = (store_at(&server.url()), term_of(&key_of("job")));
     let log = RunLog::open(&store, "job").expect("a good name");
     let last_success = || log.status().expect("readable").last_success;
     // As with `--on-failure skip`.
@@ -235,7 +232,7 @@ fn terms_and_successes_of_an_older_version_appear_between_ours() {
 #[test]
 fn a_damaged_record_stops_neither_the_election_nor_the_next_run() {
     let server = Server::start();
-    let store = open(&server.url());
+    let store = store_at(&server.url());
     for junk in ["", "x y", "-3", "0.5", "nan", "1e400", "18446744073709551615"] {
         server.command(&["FLUSHALL"]);
         for field in ["terms", "runs", "term:0", "term:1", "last_run", "revision", "next_due", "kind"] {
@@ -250,7 +247,7 @@ fn a_damaged_record_stops_neither_the_election_nor_the_next_run() {
 #[test]
 fn a_read_only_user_lists_the_groups_that_it_may_see_among_many_keys() {
     let server = Server::start();
-    let _electors = ["ours", "secret"].map(|group| leader(&open(&server.url()), group));
+    let _electors = ["ours", "secret"].map(|group| leader(&store_at(&server.url()), group));
     server.command(&["EVAL", "for i = 1, 5000 do redis.call('SET', 'taskrunner:leader:' .. i, '') end", "0"]);
     server.command(&["SET", &key_of("go"), "GO"]);
     server.command(&["LPUSH", &key_of("broken"), "x"]);
@@ -293,7 +290,7 @@ fn periodic_work_that_ends_in_a_short_outage_is_recorded_as_a_success() {
     let server = Server::start();
     let proxy = Proxy::to(&server);
     std::thread::scope(|scope| {
-        let done = once_per(&open(&proxy.url()), "job", LONG, |_| {
+        let done = once_per(&store_at(&proxy.url()), "job", LONG, |_| {
             proxy.refuse(true);
             proxy.reset_all();
             scope.spawn(|| {
@@ -305,16 +302,16 @@ fn periodic_work_that_ends_in_a_short_outage_is_recorded_as_a_success() {
         });
         assert_eq!(done.expect("recorded"), None);
     });
-    assert_eq!(outcomes(&open(&server.url())), [RunOutcome::Succeeded]);
+    assert_eq!(outcomes(&store_at(&server.url())), [RunOutcome::Succeeded]);
 }
 
 #[test]
 fn a_periodic_run_is_recorded_even_while_replies_are_lost() {
     let server = Server::start();
     let proxy = Proxy::to(&server);
-    let [run, other] =
-        [proxy.url(), server.url()].map(|url| PeriodicRun::request(&url, "job", LONG).expect("an answer"));
-    let elector = Elector::builder(server.url(), "job").ttl(LONG).start().expect("it starts");
+    let [run, other] = [proxy.url(), server.url()]
+        .map(|url| PeriodicRun::request(&store_at(&url), "job", LONG).expect("an answer"));
+    let elector = Elector::builder(store_at(&server.url()), "job").ttl(LONG).start().expect("it starts");
     let leadership = elector.wait_for_leadership(CAP).expect("it is alone");
     proxy.hold_replies();
     let recording = std::thread::spawn(move || run.record(&leadership));

@@ -7,8 +7,8 @@ use crossbeam_channel::Receiver;
 use harness::candidates::wait_until_following;
 use harness::electors::{
     LONG, MS, attempts, builder, expire_soon, expiring, follows, hold_winning_attempt, key_of, leads,
-    lease_end_us, long_lease, next, prompt_renewal, renews_now, side_by_side, strict_builder, term_field,
-    term_of,
+    lease_end_us, long_lease, next, prompt_renewal, renews_now, side_by_side, store_at, strict_builder,
+    term_field, term_of,
 };
 use harness::go::GoInstance;
 use harness::replicas::wait_for_replicas;
@@ -17,9 +17,7 @@ use harness::{
     Admin, CAP, Campaign, Proxy, Replicas, Reply, Server, eventually, in_own_process, unique_group,
     wait_until,
 };
-use taskrunner::election::{
-    Elector, ErrorKind, Event, LeaseStore, MemoryStore, Reason, RedisStore, Strict, inspect,
-};
+use taskrunner::election::{Elector, ErrorKind, Event, LeaseStore, MemoryStore, Reason, Strict, inspect};
 
 #[track_caller]
 fn next_leader(events: &Receiver<Event>, id: &str) -> Option<u64> {
@@ -408,7 +406,7 @@ fn first_start(store: impl LeaseStore + Clone + 'static) {
 #[test]
 fn the_first_leader_of_a_group_comes_after_one_hold_and_the_next_at_once() {
     let server = Server::start();
-    first_start(RedisStore::open(&server.url()).expect("a good URL"));
+    first_start(store_at(&server.url()));
     first_start(MemoryStore::new());
 }
 

@@ -2,8 +2,8 @@
 
 use crossbeam_channel::unbounded;
 use harness::command_line::taskrunner;
-use harness::electors::{LONG, MS, SAFE_TTL, key_of, leads, long_lease};
-use harness::{CAP, Cluster, Proxy, Sentinels, Server, eventually, run, wait_until};
+use harness::electors::{LONG, MS, SAFE_TTL, beside, key_of, leads, long_lease, store_at};
+use harness::{CAP, Cluster, Proxy, Sentinels, Server, eventually, prefix, run, wait_until};
 use serde_json::{Value, json};
 use taskrunner::election::{ErrorKind, Fence, Leadership, Operation, Shards, ShardsBuilder, Strict};
 
@@ -11,7 +11,7 @@ use crate::election::following::{RELEASED, login};
 
 /// No periodic heartbeat is due within a test, so every move needs a notification.
 fn feeds(url: &str, count: usize) -> ShardsBuilder {
-    Shards::builder(url, "feeds", (0..count).map(|it| format!("feed {{{it}}}"))).ttl(10 * LONG)
+    Shards::builder(store_at(url), "feeds", (0..count).map(|it| format!("feed {{{it}}}"))).ttl(10 * LONG)
 }
 
 fn start(builder: ShardsBuilder) -> Shards {
@@ -19,7 +19,7 @@ fn start(builder: ShardsBuilder) -> Shards {
 }
 
 fn membership_key() -> String {
-    format!("{{{}}}:shards", key_of("feeds"))
+    beside(&key_of("feeds"), "shards")
 }
 
 #[track_caller]
@@ -100,12 +100,13 @@ fn each_shard_fences_its_own_writes() {
     let server = Server::start();
     let shards = start(feeds(&server.url(), 2));
     hold(&[&shards], 2);
-    assert_eq!(server.command(&["EXISTS", &format!("{{{}}}:shards", shards.hash_tag())]).int(), 1);
+    assert_eq!(server.command(&["EXISTS", &beside(shards.hash_tag(), "shards")]).int(), 1);
     let held = shards.held();
     shards.remove("feed {0}").expect("it runs");
     hold(&[&shards], 1);
-    let mut connection =
-        redis::Client::open(server.url()).and_then(|it| it.get_connection()).expect("it connects");
+    let mut connection = redis::Client::open(prefix::unrestricted(&server.url()))
+        .and_then(|it| it.get_connection())
+        .expect("it connects");
     let written = held
         .values()
         .map(|term| Fence::by_lease(term).exec(&mut connection, &["n"], redis::pipe().incr("n", 1)));

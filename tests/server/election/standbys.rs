@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, UNIX_EPOCH};
 
 use harness::electors::{
-    LONG, MS, attempts, expect_listeners, follows, key_of, leads, patient, settles, term_of,
+    LONG, MS, attempts, expect_listeners, follows, key_of, leads, patient, settles, store_at, term_of,
 };
 use harness::{Reply, Server, wait_until};
 use taskrunner::election::{
@@ -23,12 +23,12 @@ pub(crate) const ODD: &str = "a \"b\"\\\n1 2 <script>\u{1b}[2J";
 const SHORT_TTL: Duration = Duration::from_millis(200);
 
 fn open(server: &Server) -> RedisStore {
-    RedisStore::open(&server.url()).expect("a good URL")
+    store_at(&server.url())
 }
 
 fn as_user(server: &Server, user: &str, rights: &[&str]) -> RedisStore {
     set_user(server, user, rights);
-    RedisStore::open(&server.url().replace("//", &format!("//{user}:{user}@"))).expect("a good URL")
+    store_at(&server.url().replace("//", &format!("//{user}:{user}@")))
 }
 
 /// It makes no further attempt unless it is notified, and its entry outlasts the test.

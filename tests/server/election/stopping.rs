@@ -8,7 +8,7 @@ use std::{process, thread};
 use harness::candidates::{end, id_and_key, next_leader, promotions};
 use harness::electors::{
     MS, builder, expect_listeners, expiring, follows, hold_winning_attempt, holder, key_of, leads,
-    long_lease, next, prompt_renewal, side_by_side,
+    long_lease, next, prompt_renewal, side_by_side, store_at,
 };
 use harness::history::assert_one_leader_at_a_time;
 use harness::leaks::{counts, expect_counts, expect_flat, expect_growth_below, short_lease};
@@ -17,7 +17,7 @@ use harness::{
     CAP, Campaign, Flow, Proxy, Reply, Server, eventually, in_own_process, rounds, unique_group, wait_until,
 };
 use rand::RngExt;
-use taskrunner::election::{Elector, ErrorKind, Event, Reason, RedisStore, inspect};
+use taskrunner::election::{Elector, ErrorKind, Event, Reason, inspect};
 
 /// Seen in other libraries: a stop during a renewal did not release the lease, and the next leader had to wait until
 /// it expired.
@@ -192,7 +192,7 @@ fn what_is_never_started_or_cannot_be_leaves_nothing_behind() {
         let mut server = Server::start();
         let mut admin = server.admin();
         let url = server.url();
-        let open = || RedisStore::open(&url).expect("a good url");
+        let open = || store_at(&url);
         let never = || drop(Elector::builder(open(), "never").lead(|_| Ok(())).on_promote(|_| {}));
         let refused = || {
             let refused = Elector::builder(open(), "refused").jitter(CAP).on_error(|_| {}).start();
@@ -249,14 +249,13 @@ fn of_a_group_one_small_key_stays_however_its_electors_end() {
         });
         drop(electors);
         proxy.refuse(false);
-        eventually(CAP, || match admin.command(&["KEYS", "taskrunner:leader:*"]) {
-            Reply::List(leases) if leases.is_empty() => Ok(()),
-            leases => Err(leases),
+        // Once the leases have expired, only term keys are left.
+        let keys = eventually(CAP, || match admin.command(&["KEYS", "*"]) {
+            keys if keys.list().iter().all(|key| key.text().ends_with("}:term")) => Ok(keys),
+            keys => Err(keys),
         });
-        let keys = admin.command(&["KEYS", "*"]);
         for key in keys.list() {
             let key = key.text();
-            assert!(key.starts_with("{taskrunner:leader:") && key.ends_with("}:term"), "{key}");
             let terms: i64 = admin.command(&["HGET", key, "terms"]).text().parse().expect("a number");
             // A stall can end several terms in a row, which one more field counts.
             let unstable = admin.command(&["HEXISTS", key, "unstable"]).int();

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use harness::candidates::wait_until_following;
 use harness::command_line::{refused, taskrunner};
-use harness::electors::{LONG, MS, expect_listeners, follows, key_of, leads, prompt_renewal, term_of};
+use harness::electors::{
+    LONG, MS, expect_listeners, follows, key_of, leads, prompt_renewal, store_at, term_of,
+};
 use harness::{CAP, Campaign, Process, Proxy, Reply, Server, eventually, run, unique_group, wait_until};
 use rand::SeedableRng;
 use rand::rngs::StdRng;
@@ -54,7 +56,7 @@ fn stop(elector: &Elector) {
 
 fn as_user(server: &Server, rights: &[&str]) -> RedisStore {
     set_user(server, "svc", rights);
-    RedisStore::open(&server.url().replace("//", "//svc:svc@")).expect("a good URL")
+    store_at(&server.url().replace("//", "//svc:svc@"))
 }
 
 /// Runs a case under the released ACL and in memory.
@@ -174,7 +176,9 @@ fn a_preferred_instance_leads_although_it_returns_from_an_outage_last() {
     let (key, proxies) = (key_of("job"), [(); 2].map(|()| Proxy::to(&server)));
     server.command(&["SET", &key, "a Go instance", "PX", "120000"]);
     let [other, preferred] = [0, 1].map(|at| {
-        joined(Elector::builder(proxies[at].url(), "job").ttl(LONG).wait(20 * MS).priority(at as i64))
+        joined(
+            Elector::builder(store_at(&proxies[at].url()), "job").ttl(LONG).wait(20 * MS).priority(at as i64),
+        )
     });
     for proxy in &proxies {
         proxy.refuse(true);
@@ -198,7 +202,7 @@ fn a_failed_command_counts_as_a_failed_term() {
         let _run = Process::capture(&mut taskrunner(&[
             "run", "--group", &group, "--redis", &url, mode, "--", "false",
         ]));
-        wait_until(|| group_status(&url, &group).expect("it answers").last_failure.is_some());
+        wait_until(|| group_status(&store_at(&url), &group).expect("it answers").last_failure.is_some());
     }
 }
 
@@ -333,7 +337,10 @@ fn the_priorities_of_campaign_and_run_are_listed() {
     };
     let _run = Process::capture(&mut command(&["run", "--priority", "7", "--", "true"]));
     wait_until(|| {
-        group_status(&url, &electors.1).expect("it answers").metrics().contains(",priority=\"7\"} 1")
+        group_status(&store_at(&url), &electors.1)
+            .expect("it answers")
+            .metrics()
+            .contains(",priority=\"7\"} 1")
     });
     for (format, expected) in [("text", "(priority -3, seen"), ("json", "\"priority\":-3")] {
         let output = run(&mut command(&["status", "--format", format]));

@@ -7,7 +7,9 @@ use harness::electors::{
     LONG, MS, SAFE_TTL, builder, expect_listeners, follows, leads, long_lease, notify, renews_now, settles,
     side_by_side,
 };
-use harness::{Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, unique_group, wait_until};
+use harness::{
+    Admin, CAP, Campaign, Flow, Proxy, Reply, Server, eventually, prefix, unique_group, wait_until,
+};
 use taskrunner::election::{Elector, ErrorKind, Event, Operation};
 
 /// Creates a user with every right except to the notification channels, and returns its URL.
@@ -78,7 +80,7 @@ fn a_subscription_that_is_refused_is_asked_for_once_per_wait_and_made_once_it_is
     wait_until(|| subscribes(&mut admin) >= 2 * 5);
     assert!(started.elapsed() >= 4 * WAIT, "it asked five times in {:?}", started.elapsed());
     assert!(elector.is_leader());
-    server.command(&["ACL", "SETUSER", "limited", "&taskrunner:leader:*"]);
+    server.command(&["ACL", "SETUSER", "limited", &prefix::acl("&taskrunner:leader:*")]);
     expect_listeners(&mut admin, elector.key(), 1);
 }
 
@@ -88,17 +90,7 @@ fn a_wake_that_is_lost_costs_no_more_than_the_rest_of_the_lease() {
         let server = Server::start();
         let mut admin = server.admin();
         // Redis 6.2 keeps the subscriptions of a user that loses `allchannels`, so this one has a pattern.
-        admin.command(&[
-            "ACL",
-            "SETUSER",
-            "ear",
-            "on",
-            ">pass",
-            "~*",
-            "resetchannels",
-            "&taskrunner:*",
-            "+@all",
-        ]);
+        admin.command(&["ACL", "SETUSER", "ear", "on", ">pass", "~*", "resetchannels", "&*:wake", "+@all"]);
         let url = server.url().replace("redis://", "redis://ear:pass@");
 
         let group = unique_group("lost-notification");

@@ -7,6 +7,7 @@
 #![cfg_attr(clippy, deny(warnings))]
 
 pub mod cases;
+pub mod prefix;
 pub mod rounds;
 mod uninterrupted;
 pub mod wait;

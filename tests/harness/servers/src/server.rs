@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use crate::prefix::{self, ADMIN, lease_prefix};
 use crate::process::{self, Process};
 use crate::wait::{CAP, eventually};
 
@@ -135,7 +136,11 @@ impl Server {
 
     /// Like [`admin`](Self::admin), with another limit on the wait for each reply.
     pub fn admin_within(&self, timeout: Duration) -> Admin {
-        Admin::unix(&self.socket(), timeout).expect("the server's socket accepts")
+        let mut admin = Admin::unix(&self.socket(), timeout).expect("the server's socket accepts");
+        if lease_prefix().is_some() {
+            admin.command(&["AUTH", ADMIN, ADMIN]);
+        }
+        admin
     }
 
     /// Returns the commands that the server executes from now on, as `time [database client] "command" ...`. Reading
@@ -208,6 +213,7 @@ impl Server {
             .arg("--dir")
             .arg(self.dir.path())
             .args(["--save", "", "--appendonly", "no", "--daemonize", "no"])
+            .args(prefix::server_arguments())
             .args(&self.args)
             // A server refuses to start under a locale that the machine does not have.
             .env("LC_ALL", "C")

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
-use taskrunner::election::{Builder, Elector, RedisStore};
+use taskrunner::election::{Builder, Elector};
 
 use super::super::{Admin, CAP, Proxy, Reply, Server, eventually, wait_until};
-use super::term_of;
+use super::{store_at, term_of};
 
 /// Makes a leader renew at once: it verifies its lease when it loses its subscription. Waits until the group has this
 /// many subscriptions, and closes all that the server has. Another early renewal in the term takes a tenth of the ttl.
@@ -124,7 +124,7 @@ impl Name {
 
     pub fn builder(&self, group: &str) -> Builder {
         let address = Arc::clone(&self.0);
-        let store = RedisStore::open("redis://leases.test").expect("a good url");
+        let store = store_at("redis://leases.test");
         let resolve = move |_: &str, _: u16| Ok(vec![*address.lock().expect("no panic")]);
         Elector::builder(store.with_resolver(resolve), group)
     }

@@ -1,12 +1,13 @@
 //! A group whose token has fallen behind a fence gets a larger one.
 
 use harness::electors::{
-    LONG, MS, demotion, expect_listeners, leads, long_lease, next, prompt_renewal, strict_builder, term_of,
+    LONG, MS, demotion, expect_listeners, leads, long_lease, next, prompt_renewal, store_at, strict_builder,
+    term_of,
 };
 use harness::{CAP, Proxy, Reply, Server, eventually, wait_until};
 use redis::pipe;
 use taskrunner::election::{
-    Elector, ErrorKind, Fence, Leadership, Reason, RedisStore, Shards, Strict, history, inspect_shards,
+    Elector, ErrorKind, Fence, Leadership, Reason, Shards, Strict, history, inspect_shards,
 };
 
 use super::writes::connect;
@@ -69,8 +70,7 @@ fn a_release_leaves_the_floor_where_older_releases_read_it_and_invents_no_term()
     assert_eq!(["token", "floor"].map(|name| field(&server, &elector, name)), [Some(highest), None]);
 
     assert_eq!(leads(&start(&server.url())).token(), highest + 1);
-    let terms =
-        history(&RedisStore::open(&server.url()).expect("a good URL"), "group").expect("it answers").terms;
+    let terms = history(&store_at(&server.url()), "group").expect("it answers").terms;
     assert_eq!(Vec::from_iter(terms.iter().map(|term| term.token)), [highest + 1, term.token()]);
 }
 
@@ -120,7 +120,7 @@ fn a_go_leader_keeps_its_lease_and_the_term_after_it_is_above_the_fence() {
 #[test]
 fn a_strict_group_recovers_too() {
     let server = Server::start();
-    let store = RedisStore::open(&server.url()).expect("a good URL");
+    let store = store_at(&server.url());
     let elector = strict_builder(store, Strict::replicas(0)).wait(50 * MS).start().expect("good options");
     let term = leads(&elector);
     let highest = term.token() + HOUR;
@@ -140,7 +140,7 @@ fn a_floor_that_is_set_by_hand_applies_to_the_next_term_of_each_kind_of_group() 
         assert!(next_term().token() > highest, "{term_key}");
     };
 
-    let store = RedisStore::open(&server.url()).expect("a good URL");
+    let store = store_at(&server.url());
     let builders = [
         long_lease(&server.url(), "plain"),
         long_lease(&server.url(), "periodic").every(LONG, |_| Ok(())),

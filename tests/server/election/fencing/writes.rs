@@ -3,15 +3,17 @@
 use std::{io, thread};
 
 use harness::cluster::join;
-use harness::electors::{LONG, MS, SAFE_TTL, builder, leads, long_lease, term_of};
-use harness::{CAP, Proxy, Reply, Server, eventually};
+use harness::electors::{LONG, MS, SAFE_TTL, builder, leads, long_lease, store_at, term_of};
+use harness::{CAP, Proxy, Reply, Server, eventually, prefix};
 use redis::{Connection, ConnectionLike, RedisResult, Value, pipe};
 use taskrunner::election::{Elector, ErrorKind, Fence, Leadership, MemoryStore, Shards, WorkResult};
 
 use crate::connections::logins::{rights, set_user};
 
 pub(crate) fn connect(url: &str) -> Connection {
-    let connection = redis::Client::open(url).and_then(|it| it.get_connection()).expect("it connects");
+    let connection = redis::Client::open(prefix::unrestricted(url))
+        .and_then(|it| it.get_connection())
+        .expect("it connects");
     connection.set_read_timeout(Some(CAP)).expect("a socket");
     connection
 }
@@ -154,7 +156,7 @@ fn a_checkpoint_is_refused_by_a_server_whose_lease_has_missed_a_renewal() {
     let _guard = term.hold_release().expect("it leads");
     term.step_down();
     assert!(term.lost().recv_timeout(CAP).is_err_and(|error| error.is_disconnected()));
-    let (token, term_key) = (term.token().to_string(), format!("{{{}}}:term", elector.key()));
+    let (token, term_key) = (term.token().to_string(), term_of(elector.key()));
     stale.command(&["SET", elector.key(), elector.id(), "PX", &(LONG / 2).as_millis().to_string()]);
     stale.command(&["HSET", &term_key, "token", &token, "holder", elector.id()]);
     names_failover(&Fence::by_lease(&term), &mut connect(&stale.url()), "n");
@@ -242,7 +244,7 @@ fn leader_work_on_a_cluster_writes_under_its_own_hash_tag() {
         let write = |key: &str| Fence::by_lease(&term).exec(&mut connect(&url), &[key], pipe().set(key, 1));
         Ok(sender.send((write(&format!("{{{}}}:{name}", term.hash_tag())), write("untagged")))?)
     };
-    let shards = Shards::builder(&cluster, "feeds", ["{a}"]).ttl(LONG).lead(work.clone());
+    let shards = Shards::builder(store_at(&cluster), "feeds", ["{a}"]).ttl(LONG).lead(work.clone());
     let shards = shards.start().expect("good options");
     let elector = long_lease(&cluster, "job").lead(move |term| work("n", term));
     let elector = elector.start().expect("good options");
