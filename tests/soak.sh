@@ -38,6 +38,8 @@ every        7  `every` has one success in each period, through kills, deploys, 
 logins       7  `every` and tasks while tokens expire, with and without `valid_for`, on one server, on Sentinel and on a cluster
 lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can
 fenced       4  fences in Redis, Postgres and (but for --short) PgBouncer, MariaDB and SQLite, through kills, hangs and failovers; needs apt
+old-locks    4  rolling deploys from redis-py and (but for --short) rslock, and back; installs both
+prefix       2  the server tests of the election again, under a lease prefix and its ACL
 growth       1  threads, descriptors and memory through many changes of the leader
 upgrade     40  each release but the first, and this build, in one group, rolled forward and back; needs the git history
 released    17  every check on every data format, and the tests of the last two releases on this build; needs the git history
@@ -97,6 +99,24 @@ run() {
     fenced)
         soak fenced_writes::
         tests/scripts/check_fences.sh
+        ;;
+    old-locks)
+        python3 -c 'import redis' 2>/dev/null || /usr/bin/python3 -c 'import redis' 2>/dev/null ||
+            tests/scripts/install_packages.sh python3-redis
+        if ((short)); then
+            soak old_locks::
+        else
+            # The wrapper lints the program while it builds.
+            RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo rustc --locked --manifest-path tests/soak/old_locks/rslock/Cargo.toml \
+                --target-dir target/rslock -- -D warnings
+            RSLOCK_INSTANCE=$PWD/target/rslock/debug/rslock-instance \
+                cargo test --test soak -- --include-ignored --show-output old_locks:: --skip new_instance
+        fi
+        ;;
+    prefix)
+        # The first of the skipped tests choose their own prefixes. Two start a task runner, and one lists a lease without a record.
+        SOAK_FULL=0 TEST_LEASE_PREFIX=app: cargo test --test server -- --include-ignored election:: --skip lease_prefix:: \
+            --skip groups_shows_each_kind --skip standbys_of_run_and_of_task_runners --skip a_read_only_user_lists_the_groups
         ;;
     every)
         type -P faketime >/dev/null || tests/scripts/install_packages.sh faketime

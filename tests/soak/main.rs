@@ -12,6 +12,7 @@ mod limits;
 mod lockouts;
 mod logins;
 mod monitoring;
+mod old_locks;
 mod problems;
 mod run_command;
 mod schedules;
