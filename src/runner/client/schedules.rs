@@ -23,7 +23,8 @@ impl Client {
     /// after an error.
     ///
     /// If this client has declared a task of the same name, that task's options apply. The task's queue and uniqueness are
-    /// stored with the schedule, so set it again after you change them. In another queue, it starts as a new schedule.
+    /// stored with the schedule, so set it again after you change them. In another queue, it is unpaused and
+    /// [does not catch up](crate::guide::periodic#changing-a-schedule).
     /// Such a move is not atomic: after an error or a cluster's failover, it can be in neither queue or in both until you set it again.
     ///
     /// It does not check that a runner has a handler for the task, or that the handler can read the payload.

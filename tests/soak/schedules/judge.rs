@@ -75,11 +75,14 @@ fn check_due_times(
         let Edit { period: Some(period), began, returned } = edits[0] else { continue };
         let own = dispatches.iter().filter(|dispatch| positions.contains(&dispatch.edit));
         let dues = Vec::from_iter(own.map(|dispatch| dispatch.due));
-        if let Some(due) = dues.iter().find(|due| **due <= began || !due.is_multiple_of(period)) {
+        // A new timing inherits the pending occurrences that the previous one has too.
+        let previous = history[..positions.start].last().and_then(|edit| edit.period);
+        let is_early = |due: u64| due <= began && previous.is_none_or(|period| !due.is_multiple_of(period));
+        if let Some(due) = dues.iter().find(|due| is_early(**due) || !due.is_multiple_of(period)) {
             return Err(format!("{due} is not a due time of {:?}", edits[0]));
         }
 
-        // A removal or a new timing drops the occurrences that the leader has not reached.
+        // A removal or a new timing can drop the occurrences that the leader has not reached.
         let last = dues.last().copied().unwrap_or(0);
         let until = if history[positions.end].began > end { last.max(end) } else { last };
         for due in ((returned + 1).next_multiple_of(period)..=until).step_by(period as usize) {

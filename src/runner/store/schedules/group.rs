@@ -6,30 +6,48 @@
 use std::sync::Arc;
 
 use super::ScheduleStore;
-use super::stored::name_is_declared;
-use crate::runner::error::Error;
+use super::stored::{SetOutcome, name_is_declared};
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
 use crate::runner::store::reply::is_denied;
 use crate::runner::store::{QueueStore, Registry};
 
+/// How often one call moves a schedule that other clients keep moving back.
+const MAX_MOVES: usize = 100;
+
 impl ScheduleStore<'_> {
     /// Stores a schedule in this queue, in place of any stored one with its name.
+    ///
+    /// Clients may set it in different queues at once. Each writes after it has removed, so one copy remains. Each looks
+    /// at the other queues again after it has added, so only one does.
     pub(crate) fn set_in_group(&mut self, schedule: &DeclaredSchedule, replicas: u32) -> Result<(), Error> {
         let name = schedule.name.as_str();
-        // The leader looks only at registered queues.
-        let registry = self.session.registry().ensure_registered()?;
-        let elsewhere = self.find_elsewhere(&registry, name)?;
-        if let Some((queue, _)) = elsewhere.iter().find(|(_, found)| found.is_declared()) {
-            return Err(name_is_declared("set", name, queue));
-        }
+        for round in 0..MAX_MOVES {
+            // The leader looks only at registered queues.
+            let registry = self.session.registry().ensure_registered()?;
+            let elsewhere = self.find_elsewhere(&registry, name)?;
+            if round > 0 && elsewhere.iter().all(|(_, found)| !found.is_stored) {
+                return Ok(());
+            }
+            if let Some((queue, _)) = elsewhere.iter().find(|(_, found)| found.is_declared()) {
+                return Err(name_is_declared("set", name, queue));
+            }
 
-        // The old one goes first, so that no occurrence is dispatched in two queues.
-        for (queue, _) in &elsewhere {
-            self.check_settable(name)?;
-            // A wait that failed here would leave the schedule in neither queue.
-            self.session.for_queue(queue).schedules().remove_stored(&[name], 0)?;
+            // The old one goes first, so that no occurrence is dispatched in two queues.
+            let mut taken = Vec::new();
+            for (queue, _) in &elsewhere {
+                self.check_settable(name)?;
+                taken.extend(self.session.for_queue(queue).schedules().take_stored(name)?);
+            }
+            let moved = taken.into_iter().max_by_key(|old| old.done_until);
+            if self.write_stored(schedule, moved, replicas)? == SetOutcome::Kept {
+                return Ok(());
+            }
         }
-        self.write_stored(schedule, replicas)
+        let what = format!(
+            "other clients keep moving the schedule {name:?}, so it may be in two queues; set it again"
+        );
+        Err(Error::new(ErrorKind::Unknown, what))
     }
 
     /// Removes the stored schedule with this name, and returns whether there was one. Fails if there is only a declared one.

@@ -1,11 +1,13 @@
 -- Removes stored schedules, and with the last one the marker. It works on a full server.
+-- A move needs the state at the moment of the removal, since the leader may advance a schedule until then.
 -- KEYS: stored schedules, their due times, their names, declared schedules.
 -- ARGV: whether a WAIT follows (1 or 0), then names.
--- Returns how many of them there were.
+-- Returns how many of them there were; and the first one's `timing`, `done` and `paused`.
 --#include "../includes/access.lua"
 
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
 local is_awaited = ARGV[1] == '1'
+local first_name = ARGV[2]
 local KINDS = {'timing', 'missed', 'message', 'done', 'declared', 'last', 'paused'}
 
 check_access(due_index, 'ZREM')
@@ -13,6 +15,7 @@ check_access(names, 'ZRANGE')
 -- WAIT covers an earlier attempt only if this connection has written since.
 if is_awaited then check_access(schedules, 'HDEL', 'HSET') end
 
+local first = redis.call('HMGET', schedules, 'timing:' .. first_name, 'done:' .. first_name, 'paused:' .. first_name)
 local removed = 0
 for i = 2, #ARGV do
   local name, fields = ARGV[i], {}
@@ -24,4 +27,4 @@ if not redis.call('ZRANGE', due_index, 0, 0)[1] then
   redis.call('HDEL', declared, 'stored')
   redis.call('HDEL', schedules, 'leaders')
 end
-return removed
+return {removed, first}

@@ -1,7 +1,8 @@
 -- Adds or changes a stored schedule, and restores whatever it lacks.
 -- KEYS: stored schedules, their due times, their names, declared schedules.
--- ARGV: name, timing, missed, message, its score if it starts now, channel, whether a WAIT follows (1 or 0).
--- Returns 1, or nil if an instance declares this name.
+-- ARGV: name, timing, missed, message, its score if it restarts, channel, whether a WAIT follows (1 or 0), the time from which it
+-- continues the schedule that it replaces (empty for now), whether that one was taken out of another queue (1 or 0).
+-- Returns 'added' or 'kept', which says whether this queue had it; or nil if an instance declares this name.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/scores.lua"
@@ -9,6 +10,7 @@
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
 local name, timing, missed, message = unpack(ARGV, 1, 4)
 local first_due, channel, is_awaited = tonumber(ARGV[5]), ARGV[6], ARGV[7] == '1'
+local continues_from, was_moved = tonumber(ARGV[8]), ARGV[9] == '1'
 
 local is_declared, is_marked = unpack(redis.call('HMGET', declared, 'declared:' .. name, 'stored'))
 if is_declared then return false end
@@ -21,8 +23,13 @@ local old_score, is_listed = tonumber(redis.call('ZSCORE', due_index, name)), re
 
 local score = old_score
 local restarts = timing ~= old_timing or not done
-if restarts then
-  done, score = now, first_due
+local start = math.min(continues_from or now, now)
+if was_moved and start < (done or math.huge) and not redis.call('HGET', schedules, 'last:' .. name) then
+  -- Another client may have added it during the move, without knowing what was pending.
+  restarts, done, score = true, start, first_due
+elseif restarts then
+  -- What the leader has done stays done, unless the clock was set back.
+  done, score = math.max(start, math.min(done or now, now)), first_due
 elseif not score or done > now then
   -- The index was lost, or the clock was set back. The leader works out what follows.
   score = now
@@ -33,7 +40,7 @@ local has_changed = restarts or missed ~= old_missed or message ~= old_message o
 if not has_changed and score == old_score and is_listed and is_marked then
   -- WAIT covers an earlier attempt only if this connection has written since.
   if is_awaited then check_access(schedules, 'HDEL', 'HSET') end
-  return 1
+  return 'kept'
 end
 
 local earliest = read_score(redis.call('ZRANGE', due_index, 0, 0, 'WITHSCORES')[2] or 'inf')
@@ -45,4 +52,4 @@ redis.call('ZADD', names, 0, name)
 redis.call('ZADD', due_index, digits(score), name)
 -- The leader wakes for the earliest score anyway. If the user may not publish, it finds this one at its next poll.
 if score < earliest or not is_marked then redis.pcall('PUBLISH', channel, 'set') end
-return 1
+return old_timing and 'kept' or 'added'

@@ -12,11 +12,12 @@
 
 use redis::Value;
 
+use super::replaced::ReplacedSchedule;
 use super::{SCHEDULES_PER_CALL, ScheduleStore, not_read, parse_missed};
 use crate::lua::constants::NEVER_DUE_SCORE;
 use crate::runner::error::Error;
 use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
-use crate::runner::store::reply::{array, decode, int, list, malformed, text, unsigned};
+use crate::runner::store::reply::{array, decode, list, malformed, text, unsigned};
 use crate::runner::store::{ChoreError, ChoreFence, QueueStore, Script, script};
 use crate::schedule::ScheduleTiming;
 
@@ -38,6 +39,13 @@ pub(crate) struct StoredRange {
     pub(crate) first_score: Option<u64>,
     /// The tokens of the last leaders that ran the stored schedules.
     pub(crate) leaders: Vec<String>,
+}
+
+/// Whether a queue had a schedule before it was set.
+#[derive(PartialEq)]
+pub(super) enum SetOutcome {
+    Added,
+    Kept,
 }
 
 impl ScheduleStore<'_> {
@@ -78,18 +86,14 @@ impl ScheduleStore<'_> {
 
     /// Removes these stored schedules, and returns how many of them there were.
     pub(crate) fn remove_stored(&mut self, names: &[&str], replicas: u32) -> Result<usize, Error> {
-        let keys = self.stored_keys();
-        let keys = keys.each_ref().map(String::as_str);
-        let mut removed = 0;
-        for part in names.chunks(SCHEDULES_PER_CALL) {
-            let mut eval = REMOVE_STORED.eval(&keys);
-            eval.arg(replicas > 0).arg(part);
-            let count: Result<usize, _> =
-                self.session.send_to_replicas(keys[0], &eval, replicas).and_then(decode);
-            removed +=
-                count.map_err(|error| Error::call(format!("remove a schedule from {:?}", keys[0]), error))?;
-        }
-        Ok(removed)
+        names.chunks(SCHEDULES_PER_CALL).map(|part| Ok(self.send_removal(part, replicas)?.0)).sum()
+    }
+
+    /// Removes a stored schedule that moves to another queue. Returns its last state, unless it was gone or unreadable.
+    pub(super) fn take_stored(&mut self, name: &str) -> Result<Option<ReplacedSchedule>, Error> {
+        // A wait that failed here would leave the schedule in neither queue.
+        let (_, state) = self.send_removal(&[name], 0)?;
+        Ok(parse_taken(state))
     }
 
     /// Gives later scores to stored schedules, by name, which [`read_stored_due`](Self::read_stored_due) has returned for `now`.
@@ -122,20 +126,52 @@ impl ScheduleStore<'_> {
         Ok(self.read_range(&self.session.keys.stored_names(), [&only, &only, "BYLEX"], 1)?.schedules.pop())
     }
 
-    /// Adds or changes a stored schedule in this queue.
-    pub(super) fn write_stored(&mut self, schedule: &DeclaredSchedule, replicas: u32) -> Result<(), Error> {
+    /// Adds or changes a stored schedule in this queue. `moved` is what [`take_stored`](Self::take_stored) has returned in another.
+    pub(super) fn write_stored(
+        &mut self,
+        schedule: &DeclaredSchedule,
+        moved: Option<ReplacedSchedule>,
+        replicas: u32,
+    ) -> Result<SetOutcome, Error> {
         let DeclaredSchedule { name, timing, missed, message, .. } = schedule;
         let failed = |error| Error::call(format!("set the schedule {name:?}"), error);
+        let new = ScheduleTiming::parse(timing).map_err(Error::options)?;
+        let was_moved = moved.is_some();
+        let replaced = match moved {
+            Some(moved) => Some(moved),
+            None => self.read_stored(name)?.as_ref().and_then(ReplacedSchedule::in_place),
+        };
+
         let now = self.session.server_millis().map_err(failed)?;
-        let first = ScheduleTiming::parse(timing).map_err(Error::options)?.next_after(now);
+        let continues_from = replaced.as_ref().map(|old| old.continues_from(&new, now));
+        let first_due = new.next_after(continues_from.unwrap_or(now));
 
         let keys = self.stored_keys();
         let mut eval = SET_STORED.eval(&keys.each_ref().map(String::as_str));
         eval.arg(name).arg(timing).arg(missed).arg(message);
-        eval.arg(first.unwrap_or(NEVER_DUE_SCORE)).arg(self.session.keys.schedules_channel());
+        eval.arg(first_due.unwrap_or(NEVER_DUE_SCORE)).arg(self.session.keys.schedules_channel());
         eval.arg(replicas > 0);
+        eval.arg(continues_from.map(|time| time.to_string()).unwrap_or_default()).arg(was_moved);
         let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).map_err(failed)?;
-        if int(&reply) == Some(1) { Ok(()) } else { Err(name_is_declared("set", name, self.session.store)) }
+        let outcome = match text(&reply) {
+            Some("added") => SetOutcome::Added,
+            Some("kept") => SetOutcome::Kept,
+            _ => return Err(name_is_declared("set", name, self.session.store)),
+        };
+
+        if let Some(old) = replaced.filter(|old| was_moved || old.timing.text != new.text) {
+            old.log_losses(self.session.store, name, &new, now);
+        }
+        Ok(outcome)
+    }
+
+    /// Returns how many of these schedules there were, and the state of the first.
+    fn send_removal(&mut self, names: &[&str], replicas: u32) -> Result<(usize, Value), Error> {
+        let keys = self.stored_keys();
+        let mut eval = REMOVE_STORED.eval(&keys.each_ref().map(String::as_str));
+        eval.arg(replicas > 0).arg(names);
+        let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).and_then(decode);
+        reply.map_err(|error| Error::call(format!("remove a schedule from {:?}", keys[0]), error))
     }
 
     /// `range` has the arguments of `ZRANGE`.
@@ -150,7 +186,7 @@ impl ScheduleStore<'_> {
     }
 
     /// The keys of the scripts that set and remove.
-    fn stored_keys(&self) -> [String; 4] {
+    pub(super) fn stored_keys(&self) -> [String; 4] {
         let keys = self.session.keys;
         [keys.stored_schedules(), keys.stored_due(), keys.stored_names(), keys.schedules()]
     }
@@ -163,6 +199,16 @@ pub(super) fn name_is_declared(verb: &str, name: &str, queue: &QueueStore) -> Er
          the name is free once the group runs without that periodic()",
         queue.name
     ))
+}
+
+fn parse_taken(state: Value) -> Option<ReplacedSchedule> {
+    let [timing, done, paused] = array(state)?;
+    Some(ReplacedSchedule {
+        timing: ScheduleTiming::parse(text(&timing)?).ok()?,
+        done_until: unsigned(&done)?,
+        is_paused: paused != Value::Nil,
+        was_moved: true,
+    })
 }
 
 fn parse_range(reply: Value) -> Option<StoredRange> {

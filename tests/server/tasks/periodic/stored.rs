@@ -1,5 +1,7 @@
 //! Schedules that a client sets, and that no instance declares.
 
+mod changes;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
