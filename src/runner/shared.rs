@@ -4,5 +4,6 @@ pub(crate) mod callbacks;
 pub(crate) mod chores;
 pub(crate) mod fetched;
 pub(crate) mod progress;
+pub(crate) mod schedule_watch;
 pub(crate) mod timings;
 pub(crate) mod wakeups;

@@ -93,6 +93,7 @@ pub(crate) use registry::queues::{Registry, registration};
 pub(crate) use reply::{is_denied, may_lack_group};
 pub(crate) use retries::refused::{RefusedCursor, StoredRetry};
 pub(crate) use retries::{RetryRequest, retries_per_call};
+pub(crate) use schedules::probe::StoredProbe;
 pub(crate) use schedules::run::{ScheduleRun, ScheduleStep};
 pub(crate) use schedules::{SCHEDULES_PER_CALL, SchedulePresence};
 pub(crate) use script::{Script, fits_script, script};

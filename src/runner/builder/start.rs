@@ -19,6 +19,7 @@ use crate::runner::leader::term::{CapacityPolicy, Chores};
 use crate::runner::model::{AnyTask, DeclaredSchedule, FailedTaskCallback, TasksByName, by_name};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::{CallbackQueue, EventCallbacks};
+use crate::runner::shared::schedule_watch::ScheduleWatch;
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::QueueStore;
@@ -52,6 +53,7 @@ struct SharedParts {
     settings: Arc<Settings>,
     callbacks: CallbackQueue,
     exiting: Arc<StopSignal>,
+    schedule_watch: ScheduleWatch,
     wakeups: Wakeups,
 }
 
@@ -159,6 +161,7 @@ impl SharedParts {
             settings: Arc::new(settings),
             callbacks,
             exiting: Arc::default(),
+            schedule_watch: ScheduleWatch::default(),
             wakeups: Wakeups::default(),
         }
     }
@@ -192,6 +195,7 @@ impl SharedParts {
             started_at: Instant::now(),
             callbacks: self.callbacks.clone(),
             exiting: Arc::clone(&self.exiting),
+            schedule_watch: self.schedule_watch.clone(),
             wakeups: self.wakeups.clone(),
             policy: policy.map(Arc::from),
             policy_thread,
@@ -241,6 +245,7 @@ impl SharedParts {
             stopping: Arc::default(),
             interrupting,
             exiting: self.exiting,
+            schedule_watch: self.schedule_watch,
             pool: Pool::default(),
             suspects: Default::default(),
             wakeups: self.wakeups,

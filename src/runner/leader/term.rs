@@ -10,6 +10,7 @@ use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, Load, TasksByName};
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::shared::callbacks::CallbackQueue;
+use crate::runner::shared::schedule_watch::ScheduleWatch;
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{ChoreFence, QueueStore, Session, unless_polled};
 use crate::runner::threads::StopSignal;
@@ -27,6 +28,7 @@ pub(crate) struct Chores {
     pub(crate) callbacks: CallbackQueue,
     /// Ends the chores when the task runner stops.
     pub(crate) exiting: Arc<StopSignal>,
+    pub(crate) schedule_watch: ScheduleWatch,
     pub(crate) policy: Option<Arc<CapacityPolicy>>,
     pub(crate) policy_thread: ClosureThread,
     /// Computes the unique keys of delayed tasks.

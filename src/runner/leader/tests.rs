@@ -39,6 +39,7 @@ use crate::runner::model::{
 };
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::shared::callbacks::{CallbackEvent, CallbackQueue};
+use crate::runner::shared::schedule_watch::ScheduleWatch;
 use crate::runner::shared::timings::{RunTimes, TimingReporter};
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{
@@ -112,6 +113,7 @@ impl Leader {
             settings: Arc::new(Settings { queue, ..Settings::default() }),
             tasks: Arc::new(by_name(tasks).expect("good tasks")),
             scheduled_queues: Vec::new(),
+            schedule_watch: ScheduleWatch::default(),
             started_at: Instant::now(),
             callbacks,
             exiting,

@@ -105,6 +105,9 @@ impl ScheduleRecord {
     }
 
     pub(crate) fn timing(&self) -> Result<ScheduleTiming, Error> {
+        if self.is_stored && self.timing.is_empty() {
+            return Err(self.unreadable("Redis has lost its definition; set it again, or remove it"));
+        }
         ScheduleTiming::parse(&self.timing).map_err(|why| self.unreadable(&why))
     }
 

@@ -13,6 +13,7 @@
 
 pub(super) mod declarations;
 mod group;
+pub(super) mod probe;
 mod replaced;
 pub(super) mod run;
 pub(super) mod stored;

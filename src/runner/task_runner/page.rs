@@ -47,6 +47,13 @@ impl PageWriter<'_> {
         });
         let help = "Age of the oldest task that a limit holds back.";
         self.gauges("taskrunner_queue_longest_limited_wait_seconds", help, limited_waits)?;
+        // A count that could not be read must not look like a loss.
+        let stored = queues
+            .values()
+            .flatten()
+            .filter(|queue| queue.error.is_none())
+            .map(|queue| ([("queue", &*queue.stats.queue)], queue.details.stored_schedules.total as f64));
+        self.gauges("taskrunner_queue_stored_schedules", "Stored schedules, including paused ones.", stored)?;
         let stats = Vec::from_iter(queues.values().flatten().map(|queue| &queue.stats));
         let depths = stats.iter().flat_map(|stats| {
             let states = [

@@ -27,6 +27,7 @@ use crate::runner::model::{DeclaredSchedule, FailedTaskCallback, NextInstance, R
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::fetched::FetchedEntry;
+use crate::runner::shared::schedule_watch::ScheduleWatch;
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{BoundedConnection, QueueStore, Topic};
@@ -62,6 +63,7 @@ pub(crate) struct Instance {
     pub(crate) interrupting: Arc<StopSignal>,
     /// Ends all calls and threads.
     pub(crate) exiting: Arc<StopSignal>,
+    pub(crate) schedule_watch: ScheduleWatch,
     pub(crate) pool: Pool,
     pub(crate) suspects: RunningSuspects,
     pub(crate) timing_reporter: SharedReporter,

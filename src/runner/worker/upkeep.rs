@@ -85,6 +85,7 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
         chore(now, |state| Ok(state.poll.run(state.instance, state.connection)?)),
         chore(now, |state| Ok(state.apply_capacity()?)).woken_by(Topic::CapacityChanged),
         chore(now, |state| Ok(state.declare_schedules()?)),
+        chore(now, |state| Ok(state.instance.schedule_watch.run(state.connection))),
         chore(now + REPORT_TIMINGS_EVERY, |state| {
             report_timings(state.instance, state.connection)?;
             Ok(Instant::now() + REPORT_TIMINGS_EVERY)
