@@ -19,6 +19,7 @@ mod redis_queue;
 mod relay;
 #[cfg(feature = "cli")]
 mod schedule_edit;
+mod schedule_locks;
 mod schedules;
 mod server_queues;
 mod test_context;

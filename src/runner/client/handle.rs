@@ -8,6 +8,7 @@ use std::time::Duration;
 use super::backend::Backend;
 use super::hooks::DispatchHooks;
 use super::redis_queue::RedisQueue;
+use super::schedule_locks::ScheduleLocks;
 use super::test_queue::TestQueue;
 use crate::base::locked;
 use crate::election::{self, RedisStore};
@@ -62,6 +63,7 @@ struct ClientState {
     tasks: Arc<TasksByName<AnyTask>>,
     call_limit: Duration,
     hooks: DispatchHooks,
+    schedule_locks: ScheduleLocks,
 }
 
 /// One queue of the group.
@@ -259,6 +261,7 @@ impl Client {
             main: Arc::clone(&main),
             added_queues: settings.added_queues.clone(),
             others: Mutex::default(),
+            schedule_locks: ScheduleLocks::default(),
             tasks,
             call_limit: settings.call_limit,
             hooks: DispatchHooks::default(),
@@ -308,6 +311,10 @@ impl Client {
     /// The task that was declared with the name of this one, or else this one.
     pub(super) fn declared_or(&self, task: AnyTask) -> AnyTask {
         self.0.tasks.get(&**task.name()).cloned().unwrap_or(task)
+    }
+
+    pub(super) fn schedule_locks(&self) -> &ScheduleLocks {
+        &self.0.schedule_locks
     }
 
     pub(super) fn backend(&self) -> &Backend {

@@ -10,7 +10,7 @@ use super::payload::to_json;
 use super::prepare::{MessageOptions, Preparer};
 use crate::base::log;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, DeclaredSchedule, ScheduleInfo, ScheduleRecord, Task};
+use crate::runner::model::{AnyTask, DeclaredSchedule, ScheduleInfo, ScheduleRecord, Task, TaskMessage};
 use crate::runner::store::{SchedulePresence, is_denied};
 use crate::schedule::Schedule;
 
@@ -74,8 +74,9 @@ impl Client {
         self.backend().schedule(name)
     }
 
-    /// Lists the schedules of this queue's [periodic tasks](crate::runner::Builder::periodic), by name. That includes all
-    /// [stored](Self::set_schedule) ones.
+    /// Lists the schedules of this queue's [periodic tasks](crate::runner::Builder::periodic), by name. That includes the
+    /// [stored](Self::set_schedule) ones of this queue only. For the whole group, use [`for_queue`](Self::for_queue) with each of the
+    /// [`queue_names`](crate::runner::Inspector::queue_names).
     ///
     /// # Errors
     ///
@@ -138,6 +139,11 @@ impl Client {
         self.backend().set_schedule(schedule)?;
         if let Some(warning) = &schedule.warning {
             log::warn!("schedule {:?}: {warning}", schedule.name);
+        }
+        if let Ok(message) = TaskMessage::parse(schedule.message.as_bytes())
+            && message.unique
+        {
+            self.schedule_locks().note(&message.task_name, &schedule.name, &message.unique_key);
         }
         Ok(())
     }

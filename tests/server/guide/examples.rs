@@ -13,6 +13,7 @@ mod programs {
     pub(super) mod periodic;
     pub(super) mod queues;
     pub(super) mod retries;
+    pub(super) mod stored_schedules;
     pub(super) mod tasks;
     pub(super) mod tasks_in_full;
     pub(super) mod webhooks;
@@ -68,6 +69,7 @@ fn run_program(name: &str) -> Result<(), Box<dyn Error>> {
         "periodic" => programs::periodic::main(),
         "queues" => programs::queues::main(),
         "retries" => programs::retries::main(),
+        "stored_schedules" => programs::stored_schedules::main(),
         "tasks" => programs::tasks::main(),
         "tasks_in_full" => programs::tasks_in_full::main(),
         "webhooks" => programs::webhooks::main(),

@@ -2,6 +2,7 @@
 
 mod changes;
 mod losses;
+mod recipe;
 
 use std::io;
 use std::sync::Arc;

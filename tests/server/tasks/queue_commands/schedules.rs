@@ -136,3 +136,12 @@ fn many_schedules_are_listed_and_removed_in_pages() {
     assert_eq!(shop.json("schedules remove --all --yes")[0]["removed"], names.len());
     assert!(shop.json("schedules").is_empty());
 }
+
+#[test]
+fn a_name_with_a_space_at_either_end_is_set_with_a_warning() {
+    let shop = Shop::new();
+    for (name, is_odd) in [("ada ", true), (" ada", true), ("a da", false)] {
+        let notes = shop.run(&format!("schedules set '{name}' --task report --every 1h")).exits(0).1;
+        assert_eq!(notes.contains("begins or ends with a space"), is_odd, "{name:?}: {notes}");
+    }
+}

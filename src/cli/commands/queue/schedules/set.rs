@@ -36,6 +36,12 @@ pub(super) fn run(
     let schedule = timing(definition, old.as_ref(), console)?.name(name).missed(missed.unwrap_or_default());
     if old.is_none() {
         warn_if_unserved(target, console);
+        if name != name.trim() {
+            console.note(&format!(
+                "the name {name:?} begins or ends with a space, so it differs from {:?}",
+                name.trim()
+            ));
+        }
     }
 
     let stored = match (old, definition.task.as_deref()) {
