@@ -3,6 +3,7 @@
 mod expiring_logins;
 mod hosted;
 pub(crate) mod logins;
+mod migrating_slot;
 mod one_login;
 mod outages;
 mod recovery;

@@ -2,11 +2,12 @@
 --   letter <id> <order> <lane>       for each letter
 --   key <lane><newline><id>          the same, by key
 --   newest <lane><newline><order>    the newest task of such a key that has succeeded
+--#include "../includes/emptied.lua"
 --#include "../includes/ids.lua"
 
 -- What follows the prefix in the first member that has it.
 local function find_by_prefix(dead_keys, prefix)
-  local member = redis.call('ZRANGE', dead_keys, '[' .. prefix, '(' .. prefix .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
+  local member = call_or({}, 'ZRANGE', dead_keys, '[' .. prefix, '(' .. prefix .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
   return member and string.sub(member, #prefix + 1)
 end
 

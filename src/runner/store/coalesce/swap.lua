@@ -100,8 +100,8 @@ local function swap_tasks(queue, tasks)
     if swap and swap.entry then
       id = append_holder(queue, id, tasks[i][1], swap.line)
       if not lane.entry then
-        redis.call('ZREM', queue.checks, lane.latest)
         redis.call('ZADD', queue.checks, to_score(now + FIRST_CHECK), swap.name)
+        redis.call('ZREM', queue.checks, lane.latest)
       end
       push_pair(records, id, cmsgpack.pack(false, false, 1, nil, nil, nil, nil, swap.name))
       replaced[#replaced + 1], deleted[#deleted + 1] = lane.latest, swap.entry

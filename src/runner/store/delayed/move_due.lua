@@ -11,6 +11,7 @@
 --#include "../dead/letters.lua"
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
+--#include "../includes/emptied.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
@@ -48,7 +49,7 @@ for i = 1, #values, 7 do
     next_lock = next_lock + 2
   end
   local outcome = 'gone'
-  local score = redis.call('ZSCORE', delayed, member)
+  local score = call_or(false, 'ZSCORE', delayed, member)
   if score and read_score(score) <= now / 1000000 then
     if value ~= '' and (is_own or not lock) then
       outcome = 'duplicate'

@@ -11,7 +11,8 @@ local function passes_fence(fence)
     -- The lease may be on another node. A key beside the data has the highest token that has written there.
     local highest = redis.call('GET', key)
     if highest and tonumber(highest) > tonumber(fence.token) then return false end
-    redis.call('DEL', key)
+    -- A write that needs no memory, and that SET undoes. After a DEL, a migrating slot would refuse the SET.
+    redis.call('PEXPIRE', key, '86400000')
     redis.call('SET', key, fence.token)
   elseif fence.kind == 'write' then
     -- Any instance may run the script. The key does not exist.

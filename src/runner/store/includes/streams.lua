@@ -1,4 +1,5 @@
 -- Reading the queue's stream and the dead letters in bounded steps.
+--#include "emptied.lua"
 --#include "ids.lua"
 --#include "lists.lua"
 
@@ -122,7 +123,7 @@ end
 
 -- The id up to which a stream's index is complete, if that is known.
 local function read_mark(index)
-  local mark = redis.call('ZRANGE', index, '[ 0', '( :', 'BYLEX', 'LIMIT', 0, 1)[1]
+  local mark = call_or({}, 'ZRANGE', index, '[ 0', '( :', 'BYLEX', 'LIMIT', 0, 1)[1]
   return mark and string.match(mark, '^ (%d+%-%d+)$')
 end
 

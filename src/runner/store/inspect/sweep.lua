@@ -2,6 +2,7 @@
 -- KEYS: those of `fence`; then the stream or sorted set, its index.
 -- ARGV: those of `fence`; then 'queue', 'failing' or 'dead'; group; cursor (empty at first).
 -- Returns the next cursor (nil at the end) and the number of removed members.
+--#include "../includes/emptied.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/streams.lua"
@@ -31,7 +32,7 @@ if place == 'failing' then
 else
   local stream = (place == 'dead' and dead_letters or queue_stream)(key, group)
   drop_passed_mark(stream, index)
-  local found = redis.call('ZRANGE', index, '(' .. cursor, '+', 'BYLEX', 'LIMIT', 0, LIMIT)
+  local found = call_or({}, 'ZRANGE', index, '(' .. cursor, '+', 'BYLEX', 'LIMIT', 0, LIMIT)
   for _, member in ipairs(found) do
     -- The mark has no task id.
     local id = string.match(member, '. (%d+%-%d+)$')

@@ -1,5 +1,6 @@
 -- The records of a queue's limits, as ../limits.rs describes them. Each is read once, changed in memory, and written by `save`.
 --#include "../../../lua/time.lua"
+--#include "../includes/emptied.lua"
 --#include "../includes/lists.lua"
 --#include "encoding.lua"
 
@@ -48,7 +49,7 @@ local function limit_records(keys)
   function self.limit_of(lane) return lanes[lane] and lanes[lane].limit or self.limit((limit_of_lane(lane))) end
 
   function self.all_limits()
-    local all, stored = {}, redis.call('HGETALL', keys.limits)
+    local all, stored = {}, call_or({}, 'HGETALL', keys.limits)
     for i = 1, #stored, 2 do all[#all + 1] = self.limit(stored[i]) end
     return all
   end

@@ -1,6 +1,7 @@
 -- The rules by which tasks pass their limits. A script calls `commit` last, which admits whoever may go next.
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
+--#include "../includes/emptied.lua"
 --#include "../includes/lists.lua"
 --#include "entries.lua"
 --#include "line.lua"
@@ -292,7 +293,7 @@ local function open_limits(queue)
 
   -- The µs until the first timer, or false.
   function self.next_timer()
-    local first = redis.call('ZRANGE', queue.timers, 0, 0, 'WITHSCORES')[2]
+    local first = call_or({}, 'ZRANGE', queue.timers, 0, 0, 'WITHSCORES')[2]
     return first and math.max(math.floor(first - now), 0) or false
   end
 

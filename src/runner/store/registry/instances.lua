@@ -31,8 +31,8 @@ local function record_instance(instances, id, where, workers, lasts)
   end
 end
 
--- Writes the record that the Go version reads. After the DEL, a server that is out of memory accepts the SET.
+-- Writes the record that the Go version reads. After the PEXPIRE, a server that is out of memory accepts the SET.
 local function record_for_go(key, id, seconds)
-  redis.call('DEL', key)
+  redis.pcall('PEXPIRE', key, seconds .. '000')
   return redis.call('SET', key, id, 'EX', seconds)
 end

@@ -6,6 +6,7 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
+--#include "../includes/emptied.lua"
 --#include "../includes/fence.lua"
 --#include "moves.lua"
 
@@ -18,7 +19,7 @@ if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 check_access(retries, 'ZREM')
 local now = server_millis()
 local function due_by(time, count, ...)
-  return redis.call('ZRANGE', retries, '-inf', digits(time), 'BYSCORE', 'LIMIT', 0, count, ...)
+  return call_or({}, 'ZRANGE', retries, '-inf', digits(time), 'BYSCORE', 'LIMIT', 0, count, ...)
 end
 local moves = open_moves(queue)
 local function add(task)

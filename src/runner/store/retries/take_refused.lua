@@ -6,6 +6,7 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/claims.lua"
+--#include "../includes/emptied.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/sets.lua"
 --#include "moves.lua"
@@ -28,7 +29,7 @@ redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream
 local now, fetched, moves, bytes_left = server_millis(), {}, open_moves(queue, true), 1048576
 keep_taken(fetched, function()
   for _, member in ipairs(members) do
-    local due = redis.call('ZSCORE', retries, member)
+    local due = call_or(false, 'ZSCORE', retries, member)
     if due then
       local id, fields = unpack_failing(member)
       refund_pause(fields, math.max(due - now, 0))

@@ -2,6 +2,7 @@
 -- KEYS: those of `fence`; then schedules.
 -- ARGV: those of `fence`; then for each schedule its name, and when it was retired.
 -- Returns the names of those that it has removed.
+--#include "../includes/emptied.lua"
 --#include "../includes/fence.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
@@ -13,7 +14,7 @@ if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 local removed = {}
 for i = 4, #ARGV, 2 do
   local name, retired_at = ARGV[i], ARGV[i + 1]
-  local declared, retired = unpack(redis.call('HMGET', schedules, 'declared:' .. name, 'retired:' .. name))
+  local declared, retired = unpack(call_or({}, 'HMGET', schedules, 'declared:' .. name, 'retired:' .. name))
   if not declared and retired == retired_at then
     local fields = {}
     for at, kind in ipairs(KINDS) do fields[at] = kind .. ':' .. name end

@@ -4,6 +4,7 @@
 -- ARGV: whether a WAIT follows (1 or 0), then names.
 -- Returns how many of them there were; and the first one's `timing`, `done` and `paused`.
 --#include "../includes/access.lua"
+--#include "../includes/emptied.lua"
 
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
 local is_awaited = ARGV[1] == '1'
@@ -20,11 +21,11 @@ local removed = 0
 for i = 2, #ARGV do
   local name, fields = ARGV[i], {}
   for at, kind in ipairs(KINDS) do fields[at] = kind .. ':' .. name end
-  local parts = redis.call('HDEL', schedules, unpack(fields)) + redis.call('ZREM', due_index, name) + redis.call('ZREM', names, name)
+  local parts = call_or(0, 'HDEL', schedules, unpack(fields)) + call_or(0, 'ZREM', due_index, name) + call_or(0, 'ZREM', names, name)
   if parts > 0 then removed = removed + 1 end
 end
-if not redis.call('ZRANGE', due_index, 0, 0)[1] then
+if not call_or({}, 'ZRANGE', due_index, 0, 0)[1] then
   redis.call('HDEL', declared, 'stored')
-  redis.call('HDEL', schedules, 'leaders')
+  call_or(0, 'HDEL', schedules, 'leaders')
 end
 return {removed, first}

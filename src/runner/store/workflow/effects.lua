@@ -90,8 +90,8 @@ local function open_workflow(queue)
     for _, message in ipairs(workflow.elsewhere) do outbox.add(unpack(message)) end
     if workflow.results[1] then records.put_all(workflow.expiries, workflow.results) end
     for i = 1, #workflow.results, 2 do records.announce(workflow.results[i]) end
-    in_parts(workflow.runs, records.delete)
     outbox.commit()
+    in_parts(workflow.runs, records.delete)
     records.commit()
   end
   return workflow

@@ -3,6 +3,7 @@
 -- ARGV: who forwards them, the number after which to read, the numbers of those delivered.
 -- Returns for each its number, kind, target, lock, batch and the whole message; none while somebody else forwards.
 --#include "../includes/access.lua"
+--#include "../includes/emptied.lua"
 --#include "records.lua"
 
 local hash, expiries, outbox = unpack(KEYS, 1, 3)
@@ -11,8 +12,8 @@ local forwarder, after = ARGV[1], ARGV[2]
 local records = open_records(hash, expiries)
 check_access(outbox, 'ZREM')
 -- One by one, since a whole range could be too large.
-local function first(from, to) return redis.call('ZRANGE', outbox, from, to, 'BYSCORE', 'LIMIT', '0', '1')[1] end
-for i = 3, #ARGV do redis.call('ZREM', outbox, first(ARGV[i], ARGV[i]) or '') end
+local function first(from, to) return call_or({}, 'ZRANGE', outbox, from, to, 'BYSCORE', 'LIMIT', '0', '1')[1] end
+for i = 3, #ARGV do call_or(0, 'ZREM', outbox, first(ARGV[i], ARGV[i]) or '') end
 if (records.get('forwarder') or forwarder) ~= forwarder then return {} end
 local messages, bytes_left = {}, 1048576
 while #messages < 500 and bytes_left > 0 do

@@ -1,4 +1,5 @@
 --#include "../../../lua/time.lua"
+--#include "../includes/emptied.lua"
 --#include "../includes/lists.lua"
 
 local DAY = 86400000
@@ -38,7 +39,7 @@ local function open_records(hash, expiry_set)
   function records.put(name, lasts, value) records.put_all({lasts, name}, value and {name, value} or {}) end
 
   function records.delete(...)
-    if redis.call('HDEL', hash, ...) == 0 then return end
+    if call_or(0, 'HDEL', hash, ...) == 0 then return end
     redis.call('ZREM', expiry_set, ...)
     records.has_changed = true
   end
@@ -51,7 +52,7 @@ local function open_records(hash, expiry_set)
 
   -- Lets both keys expire with their last record, in case no instance is left to delete it.
   function records.commit()
-    local last = records.has_changed and redis.call('ZRANGE', expiry_set, -1, -1, 'WITHSCORES') or {}
+    local last = records.has_changed and call_or({}, 'ZRANGE', expiry_set, -1, -1, 'WITHSCORES') or {}
     if not last[1] then return end
     -- An instance needs a moment to report a batch that never finished.
     local lasts = last[2] - records.now() + (string.find(last[1], '^final:') and 10000 or 0)
