@@ -136,7 +136,7 @@ impl Connection {
             Topology::Server | Topology::Sentinel(_) => (Scope::Primary, None),
         };
         let mut response = Response::default();
-        let mut resends = Resends::default();
+        let mut resends = Resends::new(map.as_ref().map_or(0, |map| map.node_count()));
         let mut refusal_of_replica = None;
         let mut pending = request.positions();
 
@@ -201,7 +201,7 @@ impl Connection {
         match redirect {
             Redirect::Moved(node) => Route { node: Some(node), ..Route::default() },
             Redirect::Ask(node) => Route { node: Some(node), is_asking: true, ..Route::default() },
-            Redirect::Later | Redirect::Elsewhere => self.route_for(request),
+            Redirect::Later | Redirect::Elsewhere | Redirect::NextNode => self.route_for(request),
         }
     }
 

@@ -32,8 +32,8 @@ use super::wire::tls::Verification;
 use crate::base::Instant;
 use crate::base::log;
 
-/// How many nodes are tried to find any one of a cluster: more would not leave enough time for each.
-const MAX_TRIES: usize = 4;
+/// In a search for any node of a cluster, each gets at least this part of the time left.
+const SEARCH_PARTS: usize = 4;
 
 /// Connecting to one node of a cluster gets this part of the time left. The rest is for asking another one.
 const NODE_PARTS: usize = 2;
@@ -275,7 +275,7 @@ impl Connector {
             // A password that reaches the servers over TLS must not reach a Sentinel in plaintext.
             servers_login: servers.credentials.as_ref().filter(|_| server.tls || !servers.tls),
             is_cluster: self.endpoint.is_cluster(),
-            may_be_proxy: matches!(&self.endpoint.topology, Topology::Cluster(map) if map.nodes().len() == 1),
+            may_be_proxy: matches!(&self.endpoint.topology, Topology::Cluster(map) if map.node_count() == 1),
             rights: self.usage.rights,
             has_warned_of_role: &self.endpoint.has_warned_of_role,
         }
@@ -330,12 +330,12 @@ impl Connector {
     /// Tries the known nodes of a cluster in turn, beginning behind the last one.
     fn connect_to_any(&mut self, map: &ClusterMap, deadline: &Deadline) -> Result<Connected, CallError> {
         let nodes = map.nodes();
-        let tries = nodes.len().min(MAX_TRIES);
+        let first = self.next_node;
         let mut failure = None;
-        for number in 0..tries {
+        for untried in (1..=nodes.len()).rev() {
             let node = &nodes[self.next_node % nodes.len()];
             self.next_node = self.next_node.wrapping_add(1);
-            match self.connect_to(node, tries - number, deadline) {
+            match self.connect_to(node, untried.min(SEARCH_PARTS), deadline) {
                 Ok(connected) => return Ok(connected),
                 Err(error) => {
                     if error.class() == ErrorClass::Permanent {
@@ -351,6 +351,8 @@ impl Connector {
                 }
             }
         }
+        // Silent nodes leave little time for the later ones, so the next search begins with those.
+        self.next_node = self.next_node.min(first.saturating_add(SEARCH_PARTS));
         Err(failure.unwrap_or_else(|| CallError::not_sent("no node of the cluster is known")))
     }
 

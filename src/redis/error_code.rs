@@ -126,6 +126,11 @@ pub(super) fn is_within_script(error: &ServerError) -> bool {
     [error.code(), &details].iter().any(|text| text.contains("@user_script"))
 }
 
+/// Whether a script may have written before this error. A replica refuses the first write, so READONLY proves that it has not.
+pub(super) fn may_follow_a_write(error: &ServerError) -> bool {
+    is_within_script(error) && ErrorCode::of(error) != ErrorCode::ReadOnly
+}
+
 /// An error's text without the names that it repeats: of a user, keys, groups, channels and arguments. Only the name of a
 /// command stays. Anybody can choose the others, so phrases must be searched for in this text alone.
 pub(super) fn without_names(details: &str) -> String {

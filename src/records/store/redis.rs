@@ -326,7 +326,7 @@ impl RedisRecords {
             return Ok(single);
         }
         let mut ask = |key: &str| self.call::<Vec<Vec<Value>>>(key, cmd("CLUSTER").arg("SLOTS"));
-        let ranges = match ask(&route("")) {
+        let mut ranges = match ask(&route("")) {
             // A sharded proxy has no such command, and scans all its shards itself.
             Err(error) if matches!(error.code(), Some(ErrorCode::UnknownCommand | ErrorCode::Generic)) => {
                 return Ok(single);
@@ -335,6 +335,12 @@ impl RedisRecords {
             Err(error) if error.outcome() != Outcome::Refused => ask(&route("any"))?,
             ranges => ranges?,
         };
+        if ranges.is_empty() {
+            // That node has left the cluster. A command with a key finds one that has not.
+            let key = route("");
+            self.call::<Value>(&key, cmd("PTTL").arg(&key))?;
+            ranges = self.call(&key, cmd("CLUSTER").arg("SLOTS"))?;
+        }
         let mut nodes = BTreeMap::new();
         for range in &ranges {
             match &range[..] {

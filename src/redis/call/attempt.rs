@@ -6,7 +6,7 @@ use super::digests::refuses_digest;
 use crate::redis::endpoint::cluster::Redirect;
 use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, ErrorClass, Outcome};
-use crate::redis::error_code::ErrorCode;
+use crate::redis::error_code::{ErrorCode, may_follow_a_write};
 use crate::redis::server_error::classify;
 
 /// The reply to one command. An error reply of the server is an `Err`.
@@ -72,6 +72,7 @@ impl Attempt {
     /// Where to send a command of a cluster that was not executed.
     pub(super) fn redirect(&self, slot: u16, result: &RawReply) -> Option<Redirect> {
         match result {
+            Ok(Value::ServerError(error)) if may_follow_a_write(error) => None,
             Ok(Value::ServerError(error)) => Redirect::parse(error, slot, self.address.as_ref()?),
             Err(error) if error.outcome() == Outcome::NotSent && !error.is_login_refused() => {
                 Some(Redirect::Elsewhere)
@@ -91,7 +92,8 @@ pub(super) fn is_refused_digest(result: &RawReply) -> bool {
 }
 
 pub(super) fn is_wrong_node(result: &RawReply) -> bool {
-    matches!(result, Ok(Value::ServerError(error)) if classify(error, &[]).0 == ErrorClass::WrongNode)
+    let Ok(Value::ServerError(error)) = result else { return false };
+    classify(error, &[]).0 == ErrorClass::WrongNode && !may_follow_a_write(error)
 }
 
 pub(super) fn is_logged_out(result: &RawReply) -> bool {

@@ -159,7 +159,7 @@ impl Connection {
                 (Some(Redirect::Ask(_) | Redirect::Later), _) => {}
                 (None, Err(error)) if error.is_too_large() => {}
                 // It was not reached, does not work, or gave no reply: another node may know more.
-                (Some(Redirect::Elsewhere), _) | (None, Err(_)) => {
+                (Some(Redirect::Elsewhere | Redirect::NextNode), _) | (None, Err(_)) => {
                     self.connected.remove(&attempt.address);
                     if self.any_node == attempt.address {
                         self.any_node = None;

@@ -44,6 +44,7 @@ pub(super) struct Resends {
     was_last_in_full: bool,
     has_tried_elsewhere: bool,
     redirects_in_a_row: u32,
+    nodes_left: usize,
 }
 
 /// Every reason for a resend, with its bound. `pending` has the position of each command of the attempt.
@@ -76,24 +77,31 @@ pub(super) fn decide(attempt: &Attempt, pending: &[usize], scope: Scope, past: &
         _ => return Next::Return,
     };
 
-    // A node names another (`MAX_REDIRECTS` in a row), does not work (once), or is moving the slot (until the deadline).
+    // A node names another (`MAX_REDIRECTS` in a row), does not work (once), has left the cluster (once for each known
+    // node), or is moving the slot (until the deadline).
     let redirected = those(&|result| attempt.redirect(slot, result).is_some());
     match attempt.results.iter().find_map(|result| attempt.redirect(slot, result)) {
         Some(Redirect::Moved(node) | Redirect::Ask(node)) if past.redirects_in_a_row == MAX_REDIRECTS => {
             Next::GiveUp(node, redirected)
         }
         Some(Redirect::Elsewhere) if past.has_tried_elsewhere => Next::Return,
+        Some(Redirect::NextNode) if past.nodes_left == 0 => Next::Return,
         Some(redirect) => Next::Follow(redirect, redirected),
         None => Next::Return,
     }
 }
 
 impl Resends {
+    pub(super) fn new(known_nodes: usize) -> Self {
+        Self { nodes_left: known_nodes, ..Self::default() }
+    }
+
     pub(super) fn note(&mut self, next: &Next) {
         self.was_last_in_full = matches!(next, Next::InFull(..));
         match next {
             Next::ToNewPrimary | Next::Follow(Redirect::Elsewhere, _) => self.has_tried_elsewhere = true,
             Next::Follow(Redirect::Moved(_) | Redirect::Ask(_), _) => self.redirects_in_a_row += 1,
+            Next::Follow(Redirect::NextNode, _) => self.nodes_left -= 1,
             Next::Follow(Redirect::Later, _) => self.redirects_in_a_row = 0,
             Next::Return | Next::WithNewLogin | Next::InFull(..) | Next::GiveUp(..) => {}
         }

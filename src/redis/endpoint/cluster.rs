@@ -47,6 +47,10 @@ impl ClusterMap {
         self.seeds.iter().chain(&locked(&self.learned).named).cloned().collect()
     }
 
+    pub(in crate::redis) fn node_count(&self) -> usize {
+        self.seeds.len() + locked(&self.learned).named.len()
+    }
+
     /// The node that has the slot, if it is known.
     pub(in crate::redis) fn node_of(&self, slot: u16) -> Option<Address> {
         locked(&self.learned).slots.get(&slot).cloned()
@@ -98,6 +102,8 @@ pub(in crate::redis) enum Redirect {
     Later,
     /// To any other node: this one does not work.
     Elsewhere,
+    /// To the next known node: this one knows of none that has the slot, as after its removal from the cluster.
+    NextNode,
 }
 
 impl Redirect {
@@ -107,6 +113,7 @@ impl Redirect {
             "MOVED" => node(error.details()?, slot, from).map(Self::Moved),
             "ASK" => node(error.details()?, slot, from).map(Self::Ask),
             "TRYAGAIN" => Some(Self::Later),
+            "CLUSTERDOWN" if error.details() == Some("Hash slot not served") => Some(Self::NextNode),
             "CLUSTERDOWN" | "LOADING" | "MASTERDOWN" | "READONLY" => Some(Self::Elsewhere),
             _ => None,
         }

@@ -179,6 +179,23 @@ fn a_node_that_does_not_serve_the_slot_sends_it_elsewhere_once() {
 }
 
 #[test]
+fn a_slot_that_nobody_serves_is_asked_for_at_each_node() {
+    let nodes = [(); 3].map(|()| node(vec!["-CLUSTERDOWN Hash slot not served\r\n".to_owned(); 10]));
+    let endpoint = cluster(&nodes.each_ref().map(|node| node.address));
+    let error = look_within(&endpoint, LONG).expect_err("nobody serves it");
+    assert_says(&error, Outcome::Refused, ErrorClass::Transient, &["not served"]);
+    assert_eq!(nodes.map(|node| node.asked().iter().filter(|name| *name == "EVAL").count()), [2, 1, 1]);
+}
+
+#[test]
+fn a_script_that_raises_a_refusal_is_sent_again_only_after_readonly() {
+    for code in ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"] {
+        let seed = node([format!("-{code} no script: on @user_script:1.\r\n")]);
+        assert_eq!(look_within(&cluster(&[seed.address]), LONG).is_ok(), code == "READONLY", "{code}");
+    }
+}
+
+#[test]
 fn what_may_have_been_done_is_not_sent_again_and_its_node_is_asked_for_no_more() {
     let (url, server) = serve(|listener| {
         let mut peer = Peer::accept(&listener);

@@ -110,16 +110,15 @@ impl Subscriber {
 
     /// Subscribes to a queue's results and finished batches. Each message is the name of a record.
     pub(crate) fn to_results(store: &QueueStore) -> Result<Self, Error> {
-        let mut subscriber = Self::new(store, vec![store.keys.ended_channel()])?;
-        // On a cluster, it then breaks when the stream's node restarts, so the listener learns of that.
-        subscriber.subscription.stay_with(&store.keys.stream);
-        Ok(subscriber)
+        Self::new(store, vec![store.keys.ended_channel()])
     }
 
     fn new(store: &QueueStore, channels: Vec<String>) -> Result<Self, Error> {
         let subscription = store.redis.endpoint().subscription(&USAGE);
-        let subscription =
+        let mut subscription =
             subscription.map_err(|error| Error::system("a descriptor for a connection", error))?;
+        // On a cluster, it then leaves a node that was removed, and breaks when the stream's node restarts.
+        subscription.stay_with(&store.keys.stream);
         Ok(Self { subscription, channels })
     }
 

@@ -7,6 +7,7 @@ mod migrating_slot;
 mod one_login;
 mod outages;
 mod recovery;
+mod removed_nodes;
 mod rotation;
 mod scripts;
 mod switchover;
