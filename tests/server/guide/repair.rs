@@ -7,7 +7,7 @@ use harness::stalls::now_us;
 use harness::{CAP, Process, Server, eventually, run};
 use rustix::process::Signal;
 use serde_json::Value;
-use taskrunner::election::{Elector, Shards};
+use taskrunner::election::{Elector, RedisStore, Shards};
 use taskrunner::runner::{Context, Task, TaskResult, TaskRunner};
 
 const PAGE: &str = include_str!("../../../src/guide/fenced_writes.md");
@@ -19,6 +19,12 @@ const GROUP: &str = "GROUP";
 fn it_raises_the_token_of_an_election() {
     let start = |url: &str| Elector::builder(url, GROUP).start().expect("good options");
     repair("an election", start, drop);
+}
+
+#[test]
+fn it_raises_the_token_under_a_lease_prefix() {
+    let store = |url: &str| RedisStore::open(url).expect("a good URL").with_lease_prefix("PREFIX");
+    repair("a lease prefix", |url| Elector::builder(store(url), GROUP).start().expect("good options"), drop);
 }
 
 #[test]
