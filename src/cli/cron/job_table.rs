@@ -203,12 +203,13 @@ impl<'a> JobTable<'a> {
                 NextStep::HandOver(hand_over) => {
                     if self.can_hand_over(&hand_over) {
                         leadership.step_down();
-                    } else {
+                    } else if self.can_restart_term(job.planner.failing_for()) {
                         // A fence may have rejected the run, and would reject every later one with this token.
                         self.shards.restart_term(name);
+                        job.restarted_at = Some(Instant::now());
                         slot.leadership = None;
                     }
-                    // This does not spin: the next visit follows the job as a standby.
+                    // This does not spin: the planner asks for a hand-over only once for each failure.
                     Duration::ZERO
                 }
             },
@@ -222,6 +223,13 @@ impl<'a> JobTable<'a> {
     fn can_hand_over(&self, hand_over: &HandOver) -> bool {
         let is_back_in_time = hand_over.next_run_in / 4 >= self.options.lease.wait;
         is_back_in_time || hand_over.is_retry && self.shards.status().members > 1
+    }
+
+    /// After a restart or a failover of Redis, strict mode parks a released lease, unless its term has since been renewed for
+    /// the longest ttl. That would cost a healthy job its runs, so it keeps its term until it has failed for longer.
+    fn can_restart_term(&self, failing_for: Duration) -> bool {
+        let lease = &self.options.lease;
+        lease.strict.is_none() || failing_for >= lease.longest_ttl.unwrap_or(lease.ttl) + lease.ttl
     }
 
     /// Moves the job to a new thread, which does the work and returns the job in [`JobEvent::WorkEnded`].

@@ -24,6 +24,8 @@ use crate::records::{GroupStatus, RunOutcome, RunRecord};
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Fewer failed calls in a row may be just an idle connection that the server has closed.
 const QUIET_CALLS: u32 = 2;
+/// If the restart of a term takes longer than this, it was a time without a leader.
+const LONGEST_RESTART: Duration = Duration::from_secs(5);
 
 /// Whether the log has said that jobs are waiting for Redis, and not yet that it is back. All jobs share one connection.
 static IS_WAITING: AtomicBool = AtomicBool::new(false);
@@ -41,6 +43,8 @@ pub(crate) struct ScheduledJob {
     ttl: Duration,
     /// The token of this machine's latest term.
     token: u64,
+    /// When this machine ended that term only to get a new token.
+    pub(super) restarted_at: Option<Instant>,
     /// `None` if the leader's last call has succeeded.
     failed_calls: Option<FailedCalls>,
     /// Whether it is waiting for an outage to end. Unlike `failed_calls`, this outlasts the term.
@@ -65,6 +69,7 @@ impl ScheduledJob {
             prefix,
             ttl,
             token: 0,
+            restarted_at: None,
             failed_calls: None,
             is_in_outage: false,
             lockout: LockoutWatch::default(),
@@ -80,7 +85,10 @@ impl ScheduledJob {
             self.token = leadership.token();
             self.failed_calls = None;
             self.lockout.reset();
-            self.planner.promoted();
+            match self.restarted_at.take() {
+                Some(at) if at.elapsed() < LONGEST_RESTART => self.planner.restarted(),
+                _ => self.planner.promoted(),
+            }
         }
 
         let step = self.read_and_decide();

@@ -7,13 +7,10 @@ use super::progress::{DueProgress, DueStep, SkipReason, TICK};
 use super::running::{MAX_ABANDONED, run_name};
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
 use super::writes::{Change, Pause, Write, is_blank};
-use crate::base::between;
 use crate::base::text::rfc3339;
+use crate::base::{between};
 use crate::jobs::undone::UndoneWork;
 use crate::records::{GroupStatus, RunOutcome, RunRecord};
-
-/// A term that begins this soon after a failed run follows its handover. A later one may follow an outage.
-const LONGEST_HANDOVER: Duration = Duration::from_secs(5);
 
 pub(crate) enum NextStep {
     /// Nothing is due for this long, unless an operator asks for it.
@@ -42,6 +39,17 @@ impl Planner {
     /// A term of this machine has begun.
     pub(crate) fn promoted(&mut self) {
         self.term = TermState::default();
+    }
+
+    /// This machine has ended its term only to get a new token, and leads again. It has missed no due time in between.
+    pub(crate) fn restarted(&mut self) {
+        self.term = TermState { idle_since: self.term.idle_since, ..TermState::default() };
+    }
+
+    /// The time between the first and the last of the runs that have failed in a row in this term.
+    pub(crate) fn failing_for(&self) -> Duration {
+        let streak = self.term.failing_since.zip(self.memory.failed_at);
+        streak.map_or(Duration::ZERO, |(first, last)| between(first, last))
     }
 
     /// The job's other names, whose records [`lead`](Self::lead) needs until it has declared the job.
@@ -111,7 +119,7 @@ impl Planner {
             effects.writes.push(Write::Declare);
         }
 
-        let idle_since = *self.term.idle_since.get_or_insert(handover_start(record).unwrap_or(record.now));
+        let idle_since = *self.term.idle_since.get_or_insert(record.now);
         let is_paused = self.memory.pause.since.is_some();
         let without_request = match progress.step(&self.definition.timetable, idle_since) {
             _ if is_paused => NextStep::Sleep(Duration::MAX),
@@ -263,13 +271,6 @@ impl Planner {
         }
         NextStep::Sleep(next_run_in.saturating_add(TICK))
     }
-}
-
-/// When the previous term's run has failed, if that was just now. The due times during such a handover were not missed.
-fn handover_start(record: &GroupStatus) -> Option<SystemTime> {
-    let token = record.lease.leader.as_ref()?.token?;
-    let failed_at = record.last_run.as_ref().filter(|run| run.has_failed() && run.token != token)?.ended_at?;
-    (record.now.duration_since(failed_at).ok()? < LONGEST_HANDOVER).then_some(failed_at)
 }
 
 /// When to notify that a due time which has been tried is holding up the job. `None` if that was said since its last success.

@@ -133,6 +133,7 @@ impl Planner {
         // See `shell_succeeded`. If this is `None`, the leader counts as free from its next decision.
         self.term.idle_since = run.succeeded_at;
         self.term.has_failed = ending.may_succeed_elsewhere();
+        self.term.failing_since = self.term.failing_since.or(run.started_at).filter(|_| self.term.has_failed);
         self.remember_ending(ending, run.started_at);
 
         let kills_its_keeper = self.memory.killed_keepers >= MAX_KILLED_KEEPERS;

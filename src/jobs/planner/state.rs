@@ -100,6 +100,8 @@ pub(super) struct TermState {
     pub(super) idle_since: Option<SystemTime>,
     /// A run has failed, and the next one may succeed on another machine.
     pub(super) has_failed: bool,
+    /// When the first of the runs began that have failed in a row.
+    pub(super) failing_since: Option<SystemTime>,
     /// Whether the record has this machine's definition.
     pub(super) is_declared: bool,
     /// Whether the next due time has been printed.

@@ -79,19 +79,25 @@ fn a_job_that_a_fence_rejects_everywhere_is_one_problem_until_an_operator_sets_t
 #[test]
 #[ignore = "slow"]
 fn a_due_time_between_a_failed_term_and_the_next_is_not_skipped() {
-    in_both_modes(|mode| {
-        // The jitter makes most handovers outlast the interval.
-        let job = JobFixture::every("10ms", mode, "missed=skip", "sleep 0.02; exit 2");
-        let _machine = start(&job, "first", &["--jitter", "200ms"]);
-        let runs = wait_for(&job, 8, Failed);
-        assert_tokens_grow(&runs);
-        // The old term skips the times that passed during its run. A second skip would be the new term's.
-        for entries in runs.windows(3).filter(|entries| entries[0].outcome == Failed) {
-            let has_stalled = entries[2].started_at >= entries[0].started_at + Duration::from_secs(5);
-            assert!(
-                has_stalled || entries[1].outcome != Skipped || entries[2].outcome != Skipped,
-                "{entries:?}"
-            );
-        }
-    });
+    // The jitter makes most restarts of a term outlast the interval.
+    let job = JobFixture::every("10ms", Mode::Cron, "missed=skip", "sleep 0.02; exit 2");
+    let _machine = start(&job, "first", &["--jitter", "200ms"]);
+    let runs = wait_for(&job, 8, Failed);
+    assert_tokens_grow(&runs);
+    // The old term skips the times that passed during its run. The new one must begin with a run.
+    for entries in runs.windows(2).filter(|entries| entries[0].token != entries[1].token) {
+        let has_stalled = entries[1].started_at >= entries[0].started_at + Duration::from_secs(5);
+        assert!(has_stalled || entries[1].outcome != Skipped, "{entries:?}");
+    }
+}
+
+/// A release soon after a restart of Redis would park the lease, and the healthy runs that follow would be lost.
+#[test]
+#[ignore = "slow"]
+fn a_strict_job_keeps_its_term_after_one_failure_but_not_for_good() {
+    let job = JobFixture::every("500ms", Mode::Cron, "", "exit 2");
+    let _machine = start(&job, "first", &["--strict", "0", "--ttl", "3s"]);
+    let runs = wait_for(&job, 2, Failed);
+    assert_eq!(runs[0].token, runs[1].token);
+    wait_until(|| job.fleet.runs(job.group).iter().any(|run| run.token > runs[0].token));
 }
