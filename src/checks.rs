@@ -247,6 +247,12 @@ fn lease_problem(
     deadline: &Deadline,
 ) -> Result<Option<Finding>, CallError> {
     let lease = group.lease();
+    let mut has_record = |key: &str| probe.field(key, &fields::NAME.name, deadline).is_some();
+    // Shards do not use their group's lease key, so the user may keep anything there.
+    if group.has_custom_key() && has_record(&keys::roster(lease)) && !has_record(group.term()) {
+        return Ok(None);
+    }
+
     let (text, advice) = match probe.session().execute_one(look(group), deadline) {
         // The next attempt of a follower repairs a lease that has a token, or is parked.
         Ok(Answer::Held(held)) if held.remaining.is_none() && held.token.is_none() && !held.is_parked() => {

@@ -27,6 +27,7 @@ pub use redis::RedisStore;
 pub use redis::Tls;
 #[cfg(test)]
 pub(crate) use redis::codec::PLANTED_BUG;
+pub(crate) use redis::codec::explain_wrong_key;
 pub use source::IntoLeaseStore;
 
 use super::model::{Answer, Error, Group, LeaseOperation};

@@ -58,7 +58,8 @@ impl Monitor {
             [(shards, group.shard_noun()), (group.queues.len(), "empty queue"), (schedules, "schedule")];
         let parts =
             counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun));
-        let history = group.status.exists.then(|| "its history".to_owned());
+        let is_only_a_lock = group.status.has_foreign_holder() && group.status.kind.is_none();
+        let history = (group.status.exists && !is_only_a_lock).then(|| "its history".to_owned());
         let tasks = (tasks > 0).then(|| format!("{} that dead instances held", counted(tasks, "task")));
         Ok(history.into_iter().chain(parts).chain(tasks).collect())
     }

@@ -9,7 +9,7 @@ use super::roster::Roster;
 use super::snapshot::{GroupStatus, History};
 use super::store::{LeaseScan, RawRecord, RecordSession, lend_records};
 use crate::base::log;
-use crate::election::store::{IntoLeaseStore, LeaseStore, group_in, lease_prefix_of};
+use crate::election::store::{IntoLeaseStore, LeaseStore, explain_wrong_key, group_in, lease_prefix_of};
 use crate::election::{Error, ErrorKind, Group, keys, standbys_by_lease};
 use crate::redis::{CallError, ErrorCode};
 
@@ -187,6 +187,7 @@ impl GroupKeyList {
             });
             match record {
                 Ok(record) => groups.push(record.status(lease, None)),
+                Err(error) if is_only_users_data(session, lease, &error) => {}
                 Err(error) if is_about_key(&error) => groups.push(unreadable(lease, &error)),
                 Err(error) => return Err(Error::listing(error)),
             }
@@ -221,6 +222,15 @@ fn ignore_key_beside_shards(
         return Ok(RawRecord { time, ..RawRecord::default() });
     }
     read
+}
+
+/// Whether the user has reused the lease key of a group that was forgotten.
+fn is_only_users_data(session: &mut dyn RecordSession, lease: &str, error: &CallError) -> bool {
+    if !keys::is_custom(lease) || error.code() != Some(ErrorCode::WrongType) {
+        return false;
+    }
+    let records = session.read_hashes(&[keys::term(lease)], &[fields::NAME.name.into()]);
+    records.is_ok_and(|records| !records.iter().any(RawRecord::exists))
 }
 
 /// The jobs of a crontab's newest file, if no machine has that file any more.
@@ -263,7 +273,10 @@ pub(crate) fn read(
     let mut session = lend_records(store)?;
     let record = session.read_one(group.lease(), fields, false);
     let record = ignore_key_beside_shards(&mut *session, group.lease(), record);
-    let mut record = record.map_err(|error| Error::reading(action, group.name(), error))?;
+    let mut record = record.map_err(|error| {
+        let error = if group.has_custom_key() { explain_wrong_key(group, error) } else { error };
+        Error::reading(action, group.name(), error)
+    })?;
     // A user who may read only the lease and the term key still gets an answer.
     if !record.exists()
         && let Ok(Some(name)) = session.sharded_name(group.lease())

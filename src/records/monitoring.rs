@@ -30,6 +30,11 @@ impl GroupStatus {
             && self.lease.leader.as_ref().is_some_and(|leader| leader.token.is_none())
     }
 
+    /// Whether the lease key has another program's value without an expiry. That may be data rather than a lock.
+    pub(crate) fn is_taken_for_good(&self) -> bool {
+        self.has_foreign_holder() && self.lease.remaining.is_none()
+    }
+
     /// What to call the leader in a text.
     pub(crate) fn leader_name(&self) -> Option<&str> {
         let leader = self.lease.leader.as_ref()?;

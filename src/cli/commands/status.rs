@@ -41,7 +41,7 @@ fn passes_check(options: &StatusOptions, store: &RedisStore, status: &GroupStatu
     let is_working = match options.max_age {
         Some(max_age) => check_last_success(store, status, max_age),
         None if status.kind == Some(GroupKind::Shards) => check_holders(store, status)?,
-        None => status.lease.leader.is_some(),
+        None => status.lease.leader.is_some() && !status.is_taken_for_good(),
     };
     let has_standbys = match options.min_standbys {
         None | Some(0) => true,
@@ -144,14 +144,7 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
             fields.extend(remaining_ms.map(|ms| ("parked", format!("{ms} ms, because the group is strict"))));
         }
         Some(leader) => fields.extend([
-            (
-                "holder",
-                if status.has_foreign_holder() {
-                    format!("another program ({})", leader.id)
-                } else {
-                    leader.id.clone()
-                },
-            ),
+            ("holder", holder_text(status, &leader.id)),
             ("token", leader.token.map_or_else(|| "none".to_owned(), |token| token.to_string())),
             ("remaining", remaining_ms.map_or_else(|| "without expiry".to_owned(), |ms| format!("{ms} ms"))),
         ]),
@@ -198,6 +191,16 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
     let mut lines = Layout::of_stdout().fields(NAME_WIDTH, &fields);
     lines.extend(crontab.into_iter().flat_map(crontab_tables));
     lines
+}
+
+fn holder_text(status: &GroupStatus, value: &str) -> String {
+    if status.is_taken_for_good() {
+        "another program".to_owned()
+    } else if status.has_foreign_holder() {
+        format!("another program ({value})")
+    } else {
+        value.to_owned()
+    }
 }
 
 /// A service runs until it is stopped, so it needs no success.

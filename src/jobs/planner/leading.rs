@@ -7,8 +7,8 @@ use super::progress::{DueProgress, DueStep, SkipReason, TICK};
 use super::running::{MAX_ABANDONED, run_name};
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
 use super::writes::{Change, Pause, Write, is_blank};
+use crate::base::between;
 use crate::base::text::rfc3339;
-use crate::base::{between};
 use crate::jobs::undone::UndoneWork;
 use crate::records::{GroupStatus, RunOutcome, RunRecord};
 

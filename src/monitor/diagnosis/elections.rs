@@ -49,7 +49,7 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
 /// Another program may do the job under such a lock, so this is only a warning.
 fn held_without_expiry(group: &GroupSnapshot) -> Option<Problem> {
     let status = &group.status;
-    if !status.has_foreign_holder() || status.lease.remaining.is_some() {
+    if !status.is_taken_for_good() {
         return None;
     }
     let summary = format!("No instance can lead group {}", group.name());

@@ -64,7 +64,11 @@ fn uses(group: &GroupSnapshot) -> Vec<String> {
             )
         }),
         group.error.as_ref().map(|error| format!("records that cannot be read ({error})")),
-        group.status.leader_name().map(|leader| format!("a leader ({leader})")),
+        group
+            .status
+            .leader_name()
+            .filter(|_| !group.status.has_foreign_holder())
+            .map(|leader| format!("a leader ({leader})")),
         some(group.status.standbys.len() as u64, "standby"),
         some(runners.fold(members, u64::max), "live instance"),
     ];

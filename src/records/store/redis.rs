@@ -207,7 +207,10 @@ impl RecordSession for RedisRecords {
     fn forget(&mut self, lease: &str) -> Result<bool, CallError> {
         let mut keys = vec![lease.to_owned(), keys::term(lease)];
         keys.extend(shard_records(lease).into_iter().filter(|_| !keys::is_shard(lease)));
-        self.call(lease, cmd("EVAL").arg(FORGET).arg(keys.len()).arg(keys))
+        self.call(
+            lease,
+            cmd("EVAL").arg(FORGET).arg(keys.len()).arg(keys).arg(keys::is_custom(lease).then_some(1)),
+        )
     }
 
     #[cfg(feature = "runner")]

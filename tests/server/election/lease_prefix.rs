@@ -76,7 +76,6 @@ fn a_key_of_another_type_or_without_expiry_is_explained_and_never_changed() {
         let findings = store.check(group).expect("it answers");
         let finding = findings.iter().find(|it| it.subject == "lease").expect("a finding").to_string();
         assert!(finding.contains("another lease prefix") && !finding.contains("delete"), "{finding}");
-        Monitor::new(store.clone()).forget(group).expect_err("the key is in use");
     }
     assert_eq!(server.command(&["HGET", "app:hash", ""]).text(), "data");
     assert_eq!(server.command(&["GET", "app:text"]).text(), "data");
@@ -141,14 +140,42 @@ fn shards_can_have_the_name_of_a_key_with_data() {
     server.command(&["RPUSH", "app:list", "data"]);
     server.command(&["SET", "app:text", "data"]);
 
-    let _running = ["list", "text"].map(|group| {
+    let running = ["list", "text"].map(|group| {
         let shards = Shards::builder(store.clone(), group, ["a"]).ttl(LONG).start().expect("good options");
         shards.wait_until_ready(CAP).expect("it joins");
         let status = group_status(&store, group).expect("it answers");
         assert_eq!((status.kind, status.lease.leader), (Some(GroupKind::Shards), None));
+        assert!(store.check(group).expect("it answers").iter().all(|finding| finding.subject != "lease"));
         shards
     });
     assert_eq!(names(&store), ["list", "text"]);
+
+    for shards in running {
+        shards.stop().expect("it stops");
+        Monitor::new(store.clone()).forget(shards.group()).expect("it is out of use");
+    }
+    assert_eq!(server.command(&["EXISTS", "app:list", "app:text"]).int(), 2);
+}
+
+#[test]
+fn a_group_can_be_forgotten_after_a_rollback_and_its_key_reused() {
+    let server = Server::start();
+    let store = open(&server.url(), "app:");
+    let monitor = Monitor::new(store.clone());
+    let elector = start(instance(&store, "leader"));
+    leads(&elector);
+    monitor.forget("leader").expect_err("it has a leader");
+    elector.stop().expect("it stops");
+
+    server.command(&["SET", "app:leader", "web-1", "EX", "600"]);
+    assert_eq!(monitor.forget("leader").expect("it is out of use"), ["its history"]);
+    assert_eq!(monitor.forget("leader").expect("it is gone"), [""; 0]);
+    assert_eq!(server.command(&["GETDEL", "app:leader"]).text(), "web-1");
+
+    server.command(&["HSET", "app:leader", "name", "Ada"]);
+    assert_eq!(monitor.groups().expect("it answers"), []);
+    let error = group_status(&store, "leader").expect_err("it is a hash").to_string();
+    assert!(error.contains("\"app:leader\" is not a string"), "{error}");
 }
 
 #[test]

@@ -11,7 +11,7 @@ use redis::{Cmd, Value};
 use crate::base::log::{self, WarnOnce};
 use crate::base::millis;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
+    Action, Answer, CountedReplicas, DataSetId, Group, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
     ScriptReply, StrictHolder, Strictness, holder_text, parse_token,
 };
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
@@ -114,22 +114,25 @@ pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Res
     match reply {
         Ok(reply) if operation.action == Action::Relay => Some(Ok(Answer::Relayed(Box::new(reply)).into())),
         Ok(reply) => parse_reply(operation, &reply).map(Ok),
-        Err(error) => {
-            let lease = operation.group.lease();
-            let term = operation.group.term();
-            let advice = if operation.group.has_custom_key() {
-                format!(
-                    "nobody can lead, because the lease key {lease:?} is not a string or the term key {term:?} is not a hash; \
-                     if another program needs that key, choose another lease prefix or group name"
-                )
-            } else {
-                format!(
-                    "the lease key {lease} must be a string and the term key {term} a hash; delete the one that has another type"
-                )
-            };
-            Some(Err(explain_wrong_type(error, advice)))
-        }
+        Err(error) => Some(Err(explain_wrong_key(&operation.group, error))),
     }
+}
+
+/// If the group's lease key or term key has the wrong type, says what to do.
+pub(crate) fn explain_wrong_key(group: &Group, error: CallError) -> CallError {
+    let lease = group.lease();
+    let term = group.term();
+    let advice = if group.has_custom_key() {
+        format!(
+            "nobody can lead, because the lease key {lease:?} is not a string or the term key {term:?} is not a hash; \
+             if another program needs that key, choose another lease prefix or group name"
+        )
+    } else {
+        format!(
+            "the lease key {lease} must be a string and the term key {term} a hash; delete the one that has another type"
+        )
+    };
+    explain_wrong_type(error, advice)
 }
 
 /// If a key has the wrong type, puts the advice before the error.

@@ -1,14 +1,22 @@
 -- Deletes the record of a group or a shard, unless it is in use. What keeps a later term safe stays: the last fencing token,
 -- and the longest ttl and the counted replicas of strict mode.
 -- KEYS: lease, term; for a group, also its membership record and its roster.
+-- ARGV: 1 if the lease key can have another program's value, which does not count as use.
 -- Returns 1, or 0 if it is in use.
 --#include "../../../election/store/redis/scripts/includes/check_write.lua"
 
 local lease, term_key, membership, roster = unpack(KEYS)
+local is_custom = ARGV[1] == '1'
+
+local function is_held()
+  if not is_custom then return redis.call('GET', lease) end
+  local holder = redis.call('HMGET', term_key, 'holder')[1]
+  return holder and redis.call('GET', lease) == holder
+end
 
 local refused = check_write(term_key)
 if refused then return refused end
-if redis.call('GET', lease) or membership and redis.call('PTTL', membership) ~= -2 then return 0 end
+if is_held() or membership and redis.call('PTTL', membership) ~= -2 then return 0 end
 
 local token, longest, counted = unpack(redis.call('HMGET', term_key, 'token', 'longest', 'counted'))
 local function keep()

@@ -149,6 +149,16 @@ fn an_old_lock_is_shown_as_held_by_another_program() {
 }
 
 #[test]
+fn a_key_without_expiry_fails_the_check_and_its_value_is_not_shown() {
+    let server = Server::start();
+    let redis = SharedRedis::new(&server.url(), [&server], "app:");
+    server.command(&["SET", "app:leader", "hunter2"]);
+    let mut status = Process::capture(&mut redis.command("status --group leader --check"));
+    assert_eq!(status.exit_code(), 3);
+    assert!(!status.printed().contains("hunter2"), "{}", status.printed());
+}
+
+#[test]
 fn the_commands_of_the_task_queue_refuse_a_prefix() {
     let server = Server::start();
     let redis = SharedRedis::new(&server.url(), [&server], "app:");
