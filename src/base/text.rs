@@ -87,7 +87,7 @@ pub(crate) fn shell_option(name: &str, value: &str) -> String {
 }
 
 /// A command line, with `--lease-prefix` if there is a prefix.
-pub(crate) fn under_prefix(command: &str, lease_prefix: Option<&str>) -> String {
+pub(crate) fn with_prefix_flag(command: &str, lease_prefix: Option<&str>) -> String {
     match lease_prefix {
         Some(prefix) => format!("{command} {}", shell_option("lease-prefix", prefix)),
         None => command.to_owned(),

@@ -20,7 +20,7 @@ mod unused;
 use std::time::Duration;
 
 use super::snapshot::Snapshot;
-use crate::base::text::{counted, number, under_prefix};
+use crate::base::text::{counted, number, with_prefix_flag};
 use crate::election::GroupKind;
 use crate::runner::diagnosis::outcomes::Check;
 use crate::runner::diagnosis::{of_queue, unreadable};
@@ -141,7 +141,8 @@ impl Snapshot {
             });
             problems.extend(own.map(|problem| Problem {
                 group: Some(name.to_owned()),
-                command: problem.command.map(|command| under_prefix(&command, group.status.lease_prefix())),
+                command:
+                    problem.command.map(|command| with_prefix_flag(&command, group.status.lease_prefix())),
                 ..problem
             }));
 

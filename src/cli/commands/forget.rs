@@ -1,7 +1,7 @@
 //! `taskrunner forget`.
 
 use crate::base::escape_controls;
-use crate::base::text::under_prefix;
+use crate::base::text::with_prefix_flag;
 use crate::cli::args::GroupOptions;
 use crate::cli::output::{CliError, print, usage};
 use crate::runner::Monitor;
@@ -14,7 +14,7 @@ pub(crate) fn run(target: &GroupOptions) -> Result<(), CliError> {
     let found = Monitor::new(target.store()?).forget(group);
     let found = found.map_err(|error| CliError::Runtime(escape_controls(&error.to_string())))?;
     if found.is_empty() {
-        let command = under_prefix("taskrunner groups", target.server.lease_prefix.as_deref());
+        let command = with_prefix_flag("taskrunner groups", target.server.lease_prefix.as_deref());
         return Err(CliError::Runtime(format!("there is no group {group:?}; {command} lists them")));
     }
     print(format!("forgot group {group:?}: {}", found.join(", ")))

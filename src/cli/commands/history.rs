@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::SystemTime;
 
 use super::status::{crontab_of, why_missing};
-use crate::base::text::{shell_option, span, under_prefix};
+use crate::base::text::{shell_option, span, with_prefix_flag};
 use crate::base::{escape_controls, unix_us};
 use crate::cli::args::ReportOptions;
 use crate::cli::output::group_status::{outcome, run_json, timestamp};
@@ -65,7 +65,7 @@ fn why_empty(store: &RedisStore, status: &GroupStatus) -> String {
     format!(
         "this group is a crontab, and each of its jobs ({}) has its own history; try `taskrunner history {}`",
         names.join(", "),
-        under_prefix(&shell_option("group", first.status.label()), store.lease_prefix())
+        with_prefix_flag(&shell_option("group", first.status.label()), store.lease_prefix())
     )
 }
 

@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime};
 
 use crate::base::millis;
-use crate::base::text::{span, under_prefix};
+use crate::base::text::{span, with_prefix_flag};
 use crate::cli::args::StatusOptions;
 use crate::cli::output::crontab::{CrontabView, machine_state};
 use crate::cli::output::group_status::{outcome, standby_count, status_json, timestamp, until_due};
@@ -178,7 +178,7 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
         fields.extend(status.standbys.iter().map(|standby| ("standby", standby_text(standby, *now))));
     }
     if status.kind == Some(GroupKind::Shards) {
-        let command = under_prefix("taskrunner shards", store.lease_prefix());
+        let command = with_prefix_flag("taskrunner shards", store.lease_prefix());
         let note = if has_jobs {
             format!("this group is a crontab; `{command}` shows each job's lease")
         } else {
@@ -226,7 +226,7 @@ pub(super) fn why_missing(store: &RedisStore, status: &GroupStatus) -> String {
         ),
         None => format!(
             "no such group on this server; `{}` lists the groups",
-            under_prefix("taskrunner groups", store.lease_prefix())
+            with_prefix_flag("taskrunner groups", store.lease_prefix())
         ),
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::streaks::failing_terms;
 use super::{fences, jobs, services};
-use crate::base::text::{relative, under_prefix};
+use crate::base::text::{relative, with_prefix_flag};
 use crate::election::model::NO_EXPIRY_ADVICE;
 use crate::election::{GroupKind, Reason, UNSTABLE_TERMS, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
@@ -156,7 +156,7 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
         true => "Start an instance, or read the log of those that are running.".to_owned(),
         false => format!(
             "Check the name against {}, or start an instance.",
-            under_prefix("taskrunner groups", status.lease_prefix())
+            with_prefix_flag("taskrunner groups", status.lease_prefix())
         ),
     };
     Some(problem.since(term.and_then(|term| term.ended_at)).cause(cause).advice(advice))

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::base::between;
-use crate::base::text::{counted, number, relative, under_prefix};
+use crate::base::text::{counted, number, relative, with_prefix_flag};
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::{Problem, ProblemKind};
@@ -32,7 +32,7 @@ impl Snapshot {
         if !(is_leftover && is_known && uses(group).is_empty() && self.uses_of(name).is_empty()) {
             return problem;
         }
-        let forget = under_prefix(&GroupAction::Forget.command(name), group.status.lease_prefix());
+        let forget = with_prefix_flag(&GroupAction::Forget.command(name), group.status.lease_prefix());
         let offer =
             format!("If it is gone for good, run {forget} to delete its history, schedules and pauses.");
         if problem.command.is_some() {
