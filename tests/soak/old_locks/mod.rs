@@ -71,7 +71,6 @@ fn new_instance() {
 
 fn roll_back_and_forth(mut old: Command) {
     let server = Server::start();
-    server.command(&["ACL", "SETUSER", "default", "resetkeys", "resetchannels", "~app:*", "&app:*"]);
     let journal = Journal::of_text();
     old.args([&server.url(), "app:leader", &TTL.as_millis().to_string()]);
     old.stdin(Stdio::piped()).stdout(journal.file());
