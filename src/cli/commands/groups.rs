@@ -10,8 +10,10 @@ use crate::records::{GroupStatus, RunOutcome, groups};
 pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
     let found = groups(&options.server.store()?)?;
     if found.is_empty() {
-        let scope = if options.server.lease_prefix.is_some() { " with this lease prefix" } else { "" };
-        report(&format!("there are no groups{scope} on this server"));
+        report(match options.server.lease_prefix {
+            Some(_) => "there are no groups with this lease prefix on this server",
+            None => "there are no groups on this server; for those with a lease prefix, pass --lease-prefix",
+        });
         return Ok(());
     }
     let lines = match options.format {
