@@ -34,6 +34,7 @@ pub use history::{HistoryPoint, HistorySpan, QueueHistory, TaskHistory};
 pub use inspection::{InstanceInfo, QueueInfo, TaskInfo, TaskLookup, TaskPage, TaskQuery, TaskState};
 pub use lifecycle::Cancellation;
 pub use limit::LimitInfo;
+pub(crate) use listing::Cutoff;
 pub use listing::{DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailingTask, Requeued};
 pub use retention::Retention;
 pub use retry::Retry;

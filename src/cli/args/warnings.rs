@@ -7,6 +7,7 @@ use clap::{ArgMatches, Command};
 use super::values::joins_numbers;
 use crate::cli::output::log_targets;
 use crate::cli::output::secrets::{self, MASK};
+use crate::runner::model::Cutoff;
 
 /// Checks every value of the chosen subcommand, and hides misplaced secrets from all later output.
 pub(crate) fn review(command: &Command, matches: &ArgMatches) {
@@ -24,6 +25,8 @@ pub(crate) fn review(command: &Command, matches: &ArgMatches) {
             let value = value.to_string_lossy();
             if let Ok(Some(duration)) = matches.try_get_one(id) {
                 review_duration(&option, value.trim(), *duration);
+            } else if let Ok(Some(Cutoff::Age(age))) = matches.try_get_one(id) {
+                review_duration(&option, value.trim(), *age);
             } else if secrets::is_secret(&value) && !option.starts_with("--tls") {
                 // The TLS options are left out because reading the file fails with a better message.
                 secrets::hide(&value);

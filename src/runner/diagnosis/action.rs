@@ -2,8 +2,11 @@
 //!
 //! People paste these without reading the text. So a command touches only what its problem describes, and loses work only
 //! if a fact condemns that work. Where the cause is a guess, the command shows the evidence, and the text offers the choice.
+//! They may also paste it much later, so it names a time and never an age.
 
-use std::time::Duration;
+use std::time::SystemTime;
+
+use jiff::Timestamp;
 
 use crate::base::text::{shell_option, shell_word};
 use crate::runner::text::queue_options;
@@ -48,7 +51,7 @@ pub(crate) enum QueueAction<'a> {
     },
     Requeue {
         task: &'a str,
-        newer_than: Duration,
+        newer_than: SystemTime,
     },
 
     // This gives up the limits, so only the text offers it.
@@ -97,9 +100,9 @@ impl QueueAction<'_> {
             Self::ResumeSchedule { name } => QueueCommand::new("schedules resume").argument(name),
             Self::Retry { id } => QueueCommand::new("retry").argument(id),
             Self::RetryAll { task } => QueueCommand::new("retry").option("task", task),
-            Self::Requeue { task, newer_than } => {
-                QueueCommand::new("dead requeue").option("newer-than", &age(newer_than)).option("task", task)
-            }
+            Self::Requeue { task, newer_than } => QueueCommand::new("dead requeue")
+                .option("newer-than", &timestamp(newer_than))
+                .option("task", task),
             Self::CancelHungTask { id } | Self::CancelLostBatch { id } => {
                 QueueCommand::new("cancel").argument(id)
             }
@@ -144,9 +147,7 @@ impl<'a> QueueCommand<'a> {
     }
 }
 
-/// At least a second, as the command line reads it: `1h` or `5h30m`.
-fn age(age: Duration) -> String {
-    let seconds = age.as_secs().max(1);
-    let parts = [(seconds / 3600, 'h'), (seconds / 60 % 60, 'm'), (seconds % 60, 's')];
-    parts.iter().filter(|(count, _)| *count > 0).map(|(count, unit)| format!("{count}{unit}")).collect()
+/// In RFC 3339. A time beyond the year 9999 becomes the last one that can be written.
+pub(super) fn timestamp(time: SystemTime) -> String {
+    Timestamp::try_from(time).unwrap_or(Timestamp::MAX).to_string()
 }

@@ -1,14 +1,15 @@
 //! Tasks that fail, expire, or have failed for good.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
-use super::action::QueueAction;
+use super::action::{QueueAction, timestamp};
 use super::outcomes::MANY_FAILURES;
 use super::problem::{Problem, ProblemKind};
 use super::queue::{QueueView, tasks};
 use crate::base::text::{counted, duration, number, relative};
+use crate::base::{from_unix_ms, unix_ms};
 use crate::runner::model::{
-    NAMED_SUSPECTS, NewDeadLetters, TaskHistory, TaskInfo, TaskStreaks, UNKNOWN_TASK_WAIT, WaitReason,
+    NAMED_SUSPECTS, NewDeadLetters, Outage, TaskHistory, TaskInfo, TaskStreaks, UNKNOWN_TASK_WAIT, WaitReason,
 };
 use crate::runner::text::{BEFORE_KEY, NOT_REGISTERED, cause, task_name};
 
@@ -197,7 +198,7 @@ fn dead_letters(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
     })
 }
 
-/// Says how to run the dead letters of one outage again, and no others.
+/// Says how to run the dead letters of one outage again. The text offers the new letters that came before it.
 fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) -> Problem {
     if let Some(batch) = dead.batch.as_ref().filter(|batch| batch.dead + batch.cancelled > 0) {
         let advice = format!(
@@ -214,20 +215,31 @@ fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) 
             .advice("Fix the cause, and then choose which to run again with queue dead requeue. See them:")
             .command(queue.command(QueueAction::ListDeadLetters));
     };
-    // The letters age until the command is run, so it reaches back as far as it can without meeting an unrelated one.
-    let furthest = Duration::from_secs(queue.age(outage.quiet_since).as_secs() / 60 * 60);
-    let newer_than = furthest.max(queue.age(outage.began));
+
+    let newer_than = requeue_start(outage);
     let name = task_name(Some(task));
     let period = duration(queue.age(outage.began).max(Duration::from_secs(1)));
-    let margin = match newer_than > queue.age(outage.began) {
-        true => {
-            ". The command reaches further back, so that it still finds them later, but selects no others"
+    let requeue =
+        format!("Fix the cause, and then requeue the dead letters of {name} from the last {period}");
+    let advice = match dead.since.filter(|first| *first < newer_than) {
+        // Whether their causes are fixed too is a guess.
+        Some(first) => format!(
+            "Earlier ones have other errors, which queue dead list shows. To requeue those too, change the time below \
+             to {}. {requeue}:",
+            timestamp(first)
+        ),
+        None if newer_than < outage.began => {
+            format!("{requeue}. The command reaches further back, but selects no others:")
         }
-        false => "",
+        None => format!("{requeue}:"),
     };
-    problem
-        .advice(format!(
-            "Fix the cause, and then requeue the dead letters of {name} from the last {period}{margin}:"
-        ))
-        .command(queue.command(QueueAction::Requeue { task, newer_than }))
+    problem.advice(advice).command(queue.command(QueueAction::Requeue { task, newer_than }))
+}
+
+/// The first whole second of the quiet time before an outage, or else its start. A migrated letter can be from that time,
+/// since it is older than the id by which the search goes.
+fn requeue_start(outage: Outage) -> SystemTime {
+    let next_second =
+        from_unix_ms((unix_ms(outage.quiet_since) / 1000).saturating_add(1).saturating_mul(1000));
+    next_second.map_or(outage.began, |second| second.min(outage.began))
 }

@@ -86,8 +86,17 @@ pub struct DeadLetterFilter {
     pub(crate) cause: Option<CauseKey>,
     pub(crate) own_group: bool,
     pub(crate) up_to: Option<String>,
-    pub(crate) newer_than: Option<Duration>,
-    pub(crate) older_than: Option<Duration>,
+    pub(crate) newer_than: Option<Cutoff>,
+    pub(crate) older_than: Option<Cutoff>,
+}
+
+/// One end of the period that a filter selects. A letter from that very millisecond is selected.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Cutoff {
+    /// Counts back from the server's time.
+    Age(Duration),
+    #[cfg(feature = "cli")]
+    Time(SystemTime),
 }
 
 impl DeadLetterFilter {
@@ -146,13 +155,13 @@ impl DeadLetterFilter {
 
     /// Only those that became dead letters within this time, by the server's clock.
     pub fn newer_than(mut self, age: Duration) -> Self {
-        self.newer_than = Some(age);
+        self.newer_than = Some(Cutoff::Age(age));
         self
     }
 
     /// Only those that became dead letters longer ago than this, by the server's clock.
     pub fn older_than(mut self, age: Duration) -> Self {
-        self.older_than = Some(age);
+        self.older_than = Some(Cutoff::Age(age));
         self
     }
 

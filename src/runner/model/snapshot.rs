@@ -127,7 +127,7 @@ pub(crate) struct NewDeadLetters {
     pub(crate) since: Option<SystemTime>,
     /// Whether there is more than one.
     pub(crate) are_several: bool,
-    /// `None` if a name and an age cannot select just these letters.
+    /// `None` if a name and a time cannot select just these letters.
     pub(crate) outage: Option<Outage>,
 }
 

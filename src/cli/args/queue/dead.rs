@@ -1,14 +1,14 @@
 //! The options of `taskrunner queue dead`.
 
-use std::time::Duration;
-
 use clap::Subcommand;
 
+use super::dispatch::time;
 use super::{ListOptions, QUEUE_NOTES, QueueOptions};
 use crate::cli::args::values::joins_numbers;
 use crate::cli::args::{duration, usage};
 use crate::cli::output::CliError;
 use crate::runner::DeadLetterFilter;
+use crate::runner::model::Cutoff;
 
 #[derive(Subcommand)]
 pub(crate) enum DeadCommand {
@@ -25,7 +25,7 @@ pub(crate) enum DeadCommand {
 
     /// Delete dead letters
     #[command(after_long_help = DEAD_NOTES)]
-    #[command(mut_arg("newer_than", |option| option.value_parser(unambiguous_age)))]
+    #[command(mut_arg("newer_than", |option| option.value_parser(unambiguous_cutoff)))]
     Delete(DeadChangeOptions),
 }
 
@@ -54,13 +54,13 @@ pub(crate) struct DeadLetterOptions {
     #[arg(long, value_name = "NAME")]
     pub(crate) task: Option<String>,
 
-    /// Select only dead letters newer than this, such as 2h
-    #[arg(long, value_name = "AGE", value_parser = duration)]
-    pub(crate) newer_than: Option<Duration>,
+    /// Select only dead letters newer than this age or time, such as 2h or 2030-01-31T09:00:00Z
+    #[arg(long, value_name = "WHEN", value_parser = cutoff)]
+    pub(crate) newer_than: Option<Cutoff>,
 
-    /// Select only dead letters older than this, such as 7d
-    #[arg(long, value_name = "AGE", value_parser = duration)]
-    pub(crate) older_than: Option<Duration>,
+    /// Select only dead letters older than this age or time, such as 7d
+    #[arg(long, value_name = "WHEN", value_parser = cutoff)]
+    pub(crate) older_than: Option<Cutoff>,
 }
 
 impl DeadLetterOptions {
@@ -80,12 +80,8 @@ impl DeadLetterOptions {
         if let Some(task) = task {
             filter = filter.task(task);
         }
-        if let Some(age) = newer_than {
-            filter = filter.newer_than(*age);
-        }
-        if let Some(age) = older_than {
-            filter = filter.older_than(*age);
-        }
+        filter.newer_than = *newer_than;
+        filter.older_than = *older_than;
         Some(filter)
     }
 }
@@ -125,9 +121,22 @@ impl DeadChangeOptions {
     }
 }
 
+/// An age, or a time in RFC 3339.
+fn cutoff(text: &str) -> Result<Cutoff, String> {
+    let is_year = |part: &str| part.len() == 4 && part.bytes().all(|byte| byte.is_ascii_digit());
+    match text.trim().split_once('-') {
+        Some((first, _)) if is_year(first) => Ok(Cutoff::Time(time(text)?)),
+        _ => duration(text).map(Cutoff::Age),
+    }
+}
+
 /// Refuses the spellings that parse as a much longer time than people mean, where that would delete more.
-fn unambiguous_age(written: &str) -> Result<Duration, String> {
-    let age = duration(written)?;
+fn unambiguous_cutoff(written: &str) -> Result<Cutoff, String> {
+    let parsed = cutoff(written)?;
+    if matches!(parsed, Cutoff::Time(_)) {
+        return Ok(parsed);
+    }
+
     let text = String::from_iter(written.split_whitespace());
     if text.contains('M') {
         let (minutes, months) = (text.replace('M', "m"), text.replace('M', "months"));
@@ -136,7 +145,7 @@ fn unambiguous_age(written: &str) -> Result<Duration, String> {
     if joins_numbers(written) {
         return Err(format!("this would be read as {text}; give each number a unit"));
     }
-    Ok(age)
+    Ok(parsed)
 }
 
 /// Ids are Unix ms and a number, such as 1797530744294-0.

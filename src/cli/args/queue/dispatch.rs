@@ -65,7 +65,7 @@ pub(crate) struct DispatchOptions {
     pub(crate) target: QueueOptions,
 }
 
-fn time(text: &str) -> Result<SystemTime, &'static str> {
+pub(super) fn time(text: &str) -> Result<SystemTime, &'static str> {
     let time = text
         .trim()
         .parse::<jiff::Timestamp>()

@@ -1,9 +1,10 @@
 //! Warnings about values that are valid, but select nothing or everything. They often come from an unset variable.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use crate::cli::args::queue::{DeadCommand, DeadLetterOptions, QueueCommand};
 use crate::cli::output::log_targets;
+use crate::runner::model::Cutoff::{Age, Time};
 
 pub(super) fn review(command: &QueueCommand) {
     match command {
@@ -28,10 +29,19 @@ fn review_selection(which: &DeadLetterOptions) {
     review_names("--task", &which.task);
     review_names("--task-id", &which.task_ids);
     let warning = match (which.newer_than, which.older_than) {
-        (Some(Duration::ZERO), _) => "--newer-than is zero, so no dead letter matches",
-        (_, Some(Duration::ZERO)) => "--older-than is zero, so dead letters of any age match",
-        (Some(newer), Some(older)) if newer <= older => {
+        (Some(Age(Duration::ZERO)), _) => "--newer-than is zero, so no dead letter matches",
+        (_, Some(Age(Duration::ZERO))) => "--older-than is zero, so dead letters of any age match",
+        (Some(Age(newer)), Some(Age(older))) if newer <= older => {
             "--newer-than is not longer than --older-than, so no dead letter matches"
+        }
+        (Some(Time(newer)), Some(Time(older))) if newer > older => {
+            "--newer-than is later than --older-than, so no dead letter matches"
+        }
+        (Some(Time(newer)), _) if newer > SystemTime::now() => {
+            "--newer-than is in the future; check its UTC offset"
+        }
+        (_, Some(Time(older))) if older > SystemTime::now() => {
+            "--older-than is in the future; check its UTC offset"
         }
         _ => return,
     };

@@ -402,9 +402,12 @@ fn a_requeue_reaches_from_the_start_of_an_outage_to_just_after_the_letter_before
         queue.details.dead_letters = vec![NewDeadLetters { outage, ..dead_letter("HTTP 503") }];
         judge(queue).concat()
     };
-    let requeue = |age| format!("warning dead_letters: queue dead requeue --newer-than {age} --task mail");
-    assert_eq!(of_outage(Some([21_610, 18_010])), requeue("6h"));
-    assert_eq!(of_outage(Some([18_030, 18_010])), requeue("5h10s"));
+    let requeue = |seconds| {
+        let time = humantime::format_rfc3339(ago(seconds));
+        format!("warning dead_letters: queue dead requeue --newer-than {time} --task mail")
+    };
+    assert_eq!(of_outage(Some([21_610, 18_010])), requeue(21_609));
+    assert_eq!(of_outage(Some([18_010, 18_010])), requeue(18_010));
     assert_eq!(of_outage(None), "warning dead_letters: queue dead list");
 }
 

@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::mem;
 use std::ops::RangeInclusive;
-use std::time::Duration;
 
 use redis::Value;
 
@@ -11,7 +10,7 @@ use super::letter::{MAX_BYTES, cause, died_at, is_own, task_id, task_name};
 use crate::base::millis;
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{DeadLetterFilter, Entry};
+use crate::runner::model::{Cutoff, DeadLetterFilter, Entry};
 use crate::runner::store::reply::{malformed, parse_id};
 use crate::runner::store::{QueueKeys, Script, Session, script};
 
@@ -108,8 +107,12 @@ impl<'a> Selection<'a> {
         let key = &session.keys.dead_letters;
         let (now_ms, newest): (u64, Option<String>) =
             session.query(key, &NEWEST_DEAD_LETTER.eval(&[key])).map_err(|error| not_read(key, error))?;
-        let before = |age: Duration| now_ms.saturating_sub(millis(age));
-        let died = filter.newer_than.map_or(0, before)..=filter.older_than.map_or(u64::MAX, before);
+        let in_ms = |cutoff| match cutoff {
+            Cutoff::Age(age) => now_ms.saturating_sub(millis(age)),
+            #[cfg(feature = "cli")]
+            Cutoff::Time(time) => crate::base::unix_ms(time),
+        };
+        let died = filter.newer_than.map_or(0, in_ms)..=filter.older_than.map_or(u64::MAX, in_ms);
 
         // An id begins with a time, so `newer_than` gives the lowest id. `older_than` gives no highest one, since a
         // letter that was migrated from a legacy queue got a new id and is older than that; `is_selected` checks it.

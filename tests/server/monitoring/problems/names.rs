@@ -281,7 +281,8 @@ fn an_outage_of_twelve_hours_can_be_requeued_among_the_letters_of_another_task()
     }
 
     let command = shop.command_for_letters_of("mail");
-    assert!(command.contains("requeue") && command.contains("--newer-than 12h"), "{command}");
+    // One mail every 32 minutes, from 705 minutes ago.
+    assert!(shop.shell(&command).1.contains("requeued 23 "), "{command}");
 }
 
 #[test]
@@ -296,7 +297,7 @@ fn the_requeue_of_an_outage_includes_a_letter_that_was_migrated_during_it() {
     }
 
     let command = shop.command_for_letters_of("mail");
-    assert!(command.contains("--newer-than 2h"), "{command}");
+    assert!(shop.shell(&command).1.contains("requeued 5 "), "{command}");
 }
 
 #[test]
@@ -315,4 +316,60 @@ fn a_name_in_a_nested_object_does_not_hide_a_dead_letter() {
     }
 
     assert!(shop.command_for_letters_of("sync").contains("--task sync"));
+}
+
+#[test]
+fn a_printed_requeue_finds_its_letters_later_and_the_text_offers_those_of_earlier_causes() {
+    let (bad, down, slow) = (["no such address"], ["HTTP 503"; 200], ["timeout"]);
+    // The errors in their order, and how many letters there are from the first one with the latest error.
+    for (errors, selected) in [
+        ([&bad[..], &down].concat(), 200),
+        ([&down[..], &bad].concat(), 1),
+        ([&bad[..], &slow, &down, &slow].concat(), 202),
+    ] {
+        let shop = Shop::new();
+        shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");
+        // They are a millisecond apart, so an age would be wrong by the time it is pasted.
+        let first_ms = (UNIX_EPOCH.elapsed().expect("a time") - MINUTE).as_millis();
+        let mut admin = shop.server.admin();
+        for (ms, error) in (first_ms..).zip(&errors) {
+            let id = format!("{ms}-0");
+            let fields = ["payload", MAIL, "id", &id, "attempts", "1", "group", "shop", "error", error];
+            admin.command(&[&["XADD", "shop:queue:dead", &id], &fields[..]].concat()).text();
+        }
+        let requeues = |command: &str, count: usize| {
+            let (_, out, err) = shop.shell(command);
+            assert!(out.contains(&format!("requeued {count} ")), "{command}: {out}{err}");
+        };
+
+        let problem = shop.reports("dead_letters", &[]);
+        requeues(problem["command"].as_str().expect("a command"), selected);
+
+        let advice = problem["advice"].as_str().expect("a text");
+        let time = advice.split(' ').find_map(|word| word.strip_suffix("Z.")).expect(advice);
+        let wider = format!("taskrunner queue dead requeue --group shop --queue queue --newer-than {time}Z");
+        requeues(&wider, errors.len() - selected);
+    }
+}
+
+#[test]
+fn dead_letters_are_selected_by_a_time_with_any_offset() {
+    let shop = Shop::new();
+    // Its id is 2001-09-09T01:46:40Z.
+    shop.server.command(&["XADD", "shop:queue:dead", "1000000000000-0", "payload", MAIL]).text();
+    for (options, status, words) in [
+        ("--newer-than 2001-09-09T01:46:40Z", 0, "delete 1 "),
+        ("--newer-than 2001-09-09T01:46:40.001Z", 0, "delete 0 "),
+        ("--newer-than '2001-09-09 03:46:40+02:00' --older-than 1d", 0, "delete 1 "),
+        ("--older-than 2001-09-09T01:46:39Z", 0, "delete 0 "),
+        ("--older-than 2001-09-09T01:46:41Z", 0, "delete 1 "),
+        ("--older-than 9000-01-01T00:00:00Z", 0, "in the future"),
+        ("--newer-than 2002-01-01T00:00:00Z --older-than 2001-01-01T00:00:00Z", 0, "is later than"),
+        ("--newer-than 2001-09-09T01:46:40", 2, "UTC offset"),
+    ] {
+        let (found, out, err) = shop
+            .shell(&format!("taskrunner queue dead delete --group shop --queue queue --dry-run {options}"));
+        let text = out + &err;
+        assert!(found == status && text.contains(words), "{options}: {text}");
+    }
 }
