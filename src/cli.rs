@@ -24,9 +24,9 @@ mod process;
 mod release_link;
 mod search;
 
-use std::env;
 use std::ffi::OsString;
 use std::process::ExitCode;
+use std::{env, io};
 
 use clap::{CommandFactory, FromArgMatches};
 
@@ -115,6 +115,8 @@ fn show_clap_error(error: clap::Error, line: &[OsString]) -> ExitCode {
     match error.print() {
         Ok(()) if error.use_stderr() => ExitCode::from(2),
         Ok(()) => ExitCode::SUCCESS,
+        // A reader such as `head` has seen enough.
+        Err(cause) if cause.kind() == io::ErrorKind::BrokenPipe && !error.use_stderr() => ExitCode::SUCCESS,
         Err(error) => exit_with(&format!("cannot write to standard output: {error}"), 1),
     }
 }

@@ -208,3 +208,11 @@ fn the_help_says_what_each_is_for() {
         assert!(output.status.success() && help.contains("queue"), "{help}");
     }
 }
+
+#[test]
+fn help_for_a_reader_that_has_gone_is_no_error() {
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let mut command = taskrunner(&["queue", "dead", "requeue", "--help"]);
+    assert!(harness::Process::spawn(command.stdout(writer)).wait().success());
+}
