@@ -5,11 +5,12 @@
 //! next leader repeats a run that has no result.
 //!
 //! [leading] decides between runs, with [progress] choosing the due time. [running] decides from a run's start to its result,
-//! and [standby] while another machine has the job.
+//! and [standby] while another machine has the job. [late] records a result that has missed its term.
 //!
 //! The caller is `cli/cron/scheduled_job.rs`, which runs the command and writes the decisions to the [`RunLog`](super::RunLog).
 
 mod ending;
+mod late;
 mod leading;
 mod progress;
 mod running;
@@ -22,7 +23,5 @@ mod writes;
 pub(crate) use self::ending::RunEnding;
 pub(crate) use self::leading::{HandOver, NextStep, Work};
 pub(crate) use self::running::{Start, run_name};
-pub(crate) use self::state::{
-    Decision, Definition, DueRun, FinishedRun, POLL_INTERVAL, Planner, RunResult, Timetable,
-};
-pub(crate) use self::writes::Write;
+pub(crate) use self::state::{Decision, Definition, DueRun, POLL_INTERVAL, Planner, Timetable};
+pub(crate) use self::writes::{FinishedRun, LateResult, RunResult, Write};

@@ -343,7 +343,11 @@ impl EndedRun<'_> {
         let later_runs = record.get(fields::RUNS).unwrap_or(0).saturating_sub(run.number);
         if later_runs == 0 {
             // A failover may have lost the start.
-            updates.extend([fields::RUNS.set(run.number), fields::LAST_RUN.set(entry.clone())]);
+            updates.push(fields::RUNS.set(run.number));
+        }
+        // The later entries may all be skips.
+        if later_runs == 0 || record.last_run().is_some_and(|last| last.is_same_run(run)) {
+            updates.push(fields::LAST_RUN.set(entry.clone()));
             updates.extend(output.clone().map(|output| fields::LAST_OUTPUT.set(output)));
         }
         if later_runs < RING_SIZE {

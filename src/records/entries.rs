@@ -97,6 +97,11 @@ pub enum RunOutcome {
 }
 
 impl RunRecord {
+    /// A number alone can come again after Redis has lost data.
+    pub(crate) fn is_same_run(&self, other: &Self) -> bool {
+        self.token == other.token && self.number == other.number
+    }
+
     pub(crate) fn has_failed(&self) -> bool {
         matches!(self.outcome, RunOutcome::Failed | RunOutcome::TimedOut)
     }

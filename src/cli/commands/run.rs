@@ -12,6 +12,7 @@ use std::process::ExitCode;
 
 use self::candidate::Candidate;
 use self::once::Period;
+pub(super) use self::restart::describe_backoff;
 use crate::cli::args::RunOptions;
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::http::BoundAddress;

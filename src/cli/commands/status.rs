@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::run::describe_backoff;
 use crate::base::millis;
 use crate::base::text::{span, with_prefix_flag};
 use crate::cli::args::StatusOptions;
@@ -155,6 +156,7 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
         fields.push(("failed", format!("{} on {}", past(failure.at), instance_name(&failure.instance))));
         fields.push(("error", failure.error.clone()));
     }
+    fields.extend(describe_backoff(status).map(|text| ("backoff", text)));
     if let Some(run) = &status.last_run {
         let took = match run.ended_at {
             Some(end) => format!(" after {}", span(run.started_at, end)),

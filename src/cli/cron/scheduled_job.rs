@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use crate::base::{Backoff, Instant};
 use crate::cli::output::{announce, report, report_repeated};
+use crate::cli::process::ended_run;
 use crate::election::{Error, ErrorKind, Leadership, LockoutWatch, is_record_inaccessible};
 use crate::jobs::RunLog;
-use crate::jobs::planner::{Decision, Definition, NextStep, POLL_INTERVAL, Planner, Work, Write};
-use crate::jobs::run_log::JobChange;
+use crate::jobs::planner::{Decision, Definition, LateResult, NextStep, POLL_INTERVAL, Planner, Work, Write};
+use crate::jobs::run_log::{EndedRun, JobChange};
 use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 /// The pause after each of the first failed Redis calls in a row.
@@ -189,6 +190,7 @@ impl ScheduledJob {
             }
             Write::Hung => self.log.change(self.token, &JobChange { is_hung: true, ..JobChange::default() }),
             Write::Progress(change) => self.log.change(self.token, &change.for_run_log()),
+            Write::LateResult(late) => self.log.change(self.token, &late_change(late)),
             Write::Notified => {
                 self.log.change(self.token, &JobChange { is_notified: true, ..JobChange::default() })
             }
@@ -276,4 +278,10 @@ pub(super) fn announce_end_of_wait() {
 /// The pause after this many failed Redis calls in a row. A long outage is polled as often as a healthy server.
 pub(super) fn pause_after_redis_errors(failures: u32) -> Duration {
     Backoff::quick_then_slow(RETRY_PAUSE, POLL_INTERVAL).nth(failures.saturating_sub(1))
+}
+
+/// The one write that ends a run of an earlier term, and marks its due time as done.
+fn late_change(late: &LateResult) -> JobChange<'_> {
+    let ended = EndedRun { at: Some(late.ended_at), ..ended_run(&late.run, &late.finished.result) };
+    JobChange { ended: Some(ended), last_success: late.last_success, ..late.finished.change.for_run_log() }
 }

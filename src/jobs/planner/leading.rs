@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 
 use super::progress::{DueProgress, DueStep, SkipReason, TICK};
 use super::running::{MAX_ABANDONED, run_name};
-use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, RunResult, TermState};
-use super::writes::{Change, Pause, Write, is_blank};
+use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, TermState};
+use super::writes::{Change, Pause, RunResult, Write, is_blank};
 use crate::base::between;
 use crate::base::text::rfc3339;
 use crate::jobs::undone::UndoneWork;
@@ -120,6 +120,10 @@ impl Planner {
         }
 
         let idle_since = *self.term.idle_since.get_or_insert(record.now);
+        if let Some(next) = self.record_late(record, effects) {
+            return next;
+        }
+
         let is_paused = self.memory.pause.since.is_some();
         let without_request = match progress.step(&self.definition.timetable, idle_since) {
             _ if is_paused => NextStep::Sleep(Duration::MAX),

@@ -6,8 +6,8 @@ use humantime::format_duration;
 
 use super::ending::RunEnding;
 use super::progress::SkipReason;
-use super::state::{Decision, DueRun, Effects, FinishedRun, Planner, RunResult, RunWatch};
-use super::writes::{Change, Write};
+use super::state::{Decision, DueRun, Effects, Planner, RunWatch};
+use super::writes::{Change, FinishedRun, RunResult, Write};
 use crate::base::text::rfc3339;
 use crate::jobs::undone::{HUNG_AT_LEAST, hang_limit};
 use crate::records::{GroupStatus, RunOutcome, RunRecord};
@@ -157,15 +157,14 @@ impl Planner {
             _ => Change::default(),
         };
 
-        let finished = FinishedRun {
+        self.memory.unrecorded = None;
+        FinishedRun {
             ending: Some(ending),
             message: self.describe_ending(ending, &result, due_outcome),
             notifies: is_failure && due_outcome == DueOutcome::Done,
             result,
             change,
-        };
-        self.memory.unrecorded = (due_outcome != DueOutcome::Repeat).then(|| finished.clone());
-        finished
+        }
     }
 
     /// The run's result has reached Redis.
@@ -174,13 +173,6 @@ impl Planner {
         if let Some(done_until) = run.change.last_due {
             self.mark_done(done_until);
         }
-    }
-
-    /// The result of this due time, if this machine has run it before and could not record that.
-    fn unrecorded_result(&self, run: DueRun) -> Option<FinishedRun> {
-        let mut earlier = self.memory.unrecorded.clone().filter(|it| it.result.due == Some(run.due))?;
-        earlier.result.detail += "; recorded late";
-        Some(FinishedRun { ending: None, message: None, ..earlier })
     }
 
     /// The failure to record instead of a run, if the due time has lost its machine [`MAX_ABANDONED`] times.

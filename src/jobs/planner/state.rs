@@ -2,12 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::ending::RunEnding;
 use super::progress::DueProgress;
-use super::writes::{Change, Pause, Write, is_blank};
+use super::writes::{Change, LateResult, Pause, Write, is_blank};
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::crontab::evidence::{Evidence, OUTAGES_APART};
-use crate::records::{GroupStatus, RunOutcome};
+use crate::records::GroupStatus;
 use crate::schedule::{Missed, Schedule};
 
 /// How often a job looks for an operator's requests.
@@ -39,17 +38,6 @@ pub(crate) struct Timetable {
     pub(crate) retry_delay: Duration,
 }
 
-/// How a run or a due time has ended.
-#[derive(Clone)]
-pub(crate) struct RunResult {
-    pub(crate) due: Option<SystemTime>,
-    /// `Running` for a run that hangs.
-    pub(crate) outcome: RunOutcome,
-    pub(crate) detail: String,
-    /// Kept only after a failure.
-    pub(crate) output: String,
-}
-
 /// The caller makes the writes in order. If one fails, it goes back to the planner as it was before the decision.
 pub(crate) struct Decision<T> {
     pub(crate) effects: Effects,
@@ -78,8 +66,8 @@ pub(super) struct Memory {
     /// As this machine last knew them, in case Redis loses the record.
     pub(super) progress: Option<DueProgress>,
     pub(super) pause: Pause,
-    /// The last run, until its result has reached Redis.
-    pub(super) unrecorded: Option<FinishedRun>,
+    /// The last run, if its result has not reached Redis.
+    pub(super) unrecorded: Option<LateResult>,
     /// How many runs in a row have lost their keeper.
     pub(super) killed_keepers: u32,
     /// When the last failed run began here, for as long as this machine avoids the job.
@@ -123,19 +111,6 @@ pub(crate) struct DueRun {
     pub(super) has_retry: bool,
     /// It has lost its machine too often to be started again.
     pub(super) is_hopeless: bool,
-}
-
-/// A run with its result, and what follows from that.
-#[derive(Clone)]
-pub(crate) struct FinishedRun {
-    /// `None` if the command was not started for this result.
-    pub(crate) ending: Option<RunEnding>,
-    pub(crate) result: RunResult,
-    /// To be written together with the result.
-    pub(crate) change: Change,
-    /// Whether the job is at fault, and no retry follows.
-    pub(crate) notifies: bool,
-    pub(crate) message: Option<String>,
 }
 
 /// The run in progress.

@@ -117,6 +117,9 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         _ if !is_scheduled && last.outcome == RunOutcome::Abandoned => {
             "Find out why that instance stopped, and start it again unless cron or a supervisor does"
         }
+        _ if is_scheduled && run.outcome == RunOutcome::Abandoned && run.due.is_none() => {
+            "That instance's log says if the run ended while Redis was away. If it did not, find out why it stopped"
+        }
         _ if run.outcome == RunOutcome::Abandoned || is_given_up => {
             "Find out why the instances that ran it stopped, and fix the cause"
         }

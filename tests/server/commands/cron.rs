@@ -9,6 +9,7 @@ mod fences;
 mod files;
 mod isolation;
 mod jobs;
+mod late_results;
 mod logs;
 mod operating;
 mod outages;

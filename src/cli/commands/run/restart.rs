@@ -2,12 +2,14 @@
 
 use std::time::Duration;
 
-use crate::base::{Backoff, Instant};
+use crate::base::{Backoff, Instant, between};
 use crate::cli::args::RunOptions;
 use crate::cli::commands::run::candidate::Candidate;
 use crate::cli::output::report;
 use crate::cli::process::{EarlyExit, Executor, RunRecorder};
+use crate::election::instance_name;
 use crate::jobs::planner::RunEnding;
+use crate::records::GroupStatus;
 
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 /// A command that fails sooner than this has failed to start.
@@ -15,6 +17,8 @@ const STARTUP: Duration = Duration::from_secs(10);
 /// After this many failed starts in a row, another machine gets its turn.
 const MAX_FAILED_STARTS: u32 = 3;
 const LONGEST_BACKOFF: Duration = Duration::from_secs(60);
+/// Begins the failure that is recorded before a backoff.
+const KEEPS_FAILING: &str = "the command keeps failing";
 
 pub(crate) fn run(
     candidate: &Candidate<'_>,
@@ -38,7 +42,7 @@ pub(crate) fn run(
                     failed_starts.0
                 ));
                 recorder.finish(executor.signals);
-                term.hand_over(&format!("the command keeps failing: {ending}"), pause);
+                term.hand_over(&format!("{KEEPS_FAILING}: {ending}"), pause);
                 break;
             }
             match ending {
@@ -50,6 +54,17 @@ pub(crate) fn run(
             executor.signals.wait(term.leadership.lost(), RESTART_PAUSE)?;
         }
     }
+}
+
+/// Says so if the last leader may be in its backoff. The record shows neither how long that is, nor a stop during it.
+pub(crate) fn describe_backoff(status: &GroupStatus) -> Option<String> {
+    let failure = status.last_failure.as_ref().filter(|failure| failure.error.starts_with(KEEPS_FAILING))?;
+    let has_run_since = status.last_run.as_ref().is_some_and(|run| run.token > failure.token);
+    if status.lease.leader.is_some() || has_run_since || between(failure.at, status.now) > LONGEST_BACKOFF {
+        return None;
+    }
+    let machine = instance_name(&failure.instance);
+    Some(format!("{machine} is waiting to restart the command, unless it has been stopped since"))
 }
 
 /// How many starts have failed in a row on this machine, across terms.

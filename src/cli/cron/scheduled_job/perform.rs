@@ -11,7 +11,7 @@ use crate::base::Instant;
 use crate::base::text::rfc3339;
 use crate::cli::output::{CliError, io_error};
 use crate::cli::process::{Background, EarlyExit, Executor, Term, ended_run};
-use crate::jobs::planner::{DueRun, FinishedRun, RunEnding, RunResult, Start, Work};
+use crate::jobs::planner::{DueRun, FinishedRun, LateResult, RunEnding, RunResult, Start, Work};
 use crate::jobs::run_log::{EndedRun, JobChange};
 use crate::records::{RunOutcome, RunRecord};
 
@@ -152,16 +152,38 @@ impl ScheduledJob {
         executor: &Executor<'_>,
     ) -> Result<(), EarlyExit> {
         let change = result_change(active, finished);
+        let now = active.record.started_at + active.start.elapsed();
+        let ended_at = change.ended.and_then(|ended| ended.at).unwrap_or(now);
         let write = self.write_result(active.record.token, &change, term, executor);
 
         let is_written = matches!(write, Ok(ResultWrite::Written));
         match active.planned {
-            Some(run) if !is_written => self.say(&format!(
+            _ if is_written => self.conclude(active, finished, term, executor),
+            Some(run) => self.say(&format!(
                 "the run due at {} may be repeated, because its result could not be recorded",
                 rfc3339(run.due)
             )),
-            // The run is over: it is recorded, or it was requested, and such a run is never repeated.
-            _ => self.conclude(active, finished, term, executor),
+            // A requested run is never repeated, so it is over.
+            None => {
+                self.say(&format!(
+                    "the requested run has ended ({}), but that could not be recorded; \
+                     it counts as abandoned until this process leads again",
+                    finished.result.detail
+                ));
+                self.conclude(active, finished, term, executor);
+            }
+        }
+
+        // Without an ending the command has not run, so there is no new result to keep.
+        if !is_written && finished.ending.is_some() {
+            // A requested run notifies again, since the end of the term stops `--notify` too.
+            let has_notified = active.background.is_some_and(Background::has_notified);
+            self.planner.not_recorded(LateResult {
+                run: active.record.clone(),
+                finished: FinishedRun { notifies: finished.notifies && !has_notified, ..finished.clone() },
+                ended_at,
+                last_success: change.last_success,
+            });
         }
 
         // An error is a signal that has ended the retries. The caller exits because of it.
@@ -209,9 +231,8 @@ impl ScheduledJob {
     ) {
         self.planner.recorded(finished);
 
-        if let Some((first, detail)) = &finished.change.skipped {
-            // This run has covered them, so the message must not match an alert on the word "skipping".
-            self.say(&format!("merged the runs missed since {}: {detail}", rfc3339(*first)));
+        if let Some(message) = finished.change.describe_merge() {
+            self.say(&message);
         }
         // The watch may have run `--notify` for this failure already.
         if finished.notifies && !active.background.is_some_and(Background::has_notified) {

@@ -216,3 +216,24 @@ fn printed_by(scene: &Scene, command: &str) -> String {
     let output = run(&mut taskrunner(&[command, "--group", &scene.group, "--redis", &scene.server.url()]));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
+
+#[test]
+#[ignore = "slow"]
+fn status_tells_a_daemon_in_its_backoff_from_a_stopped_one() {
+    let scene = Scene::new();
+    let shows_backoff = || {
+        let args = ["status", "--group", &scene.group, "--redis", &scene.server.url()];
+        let output = run(&mut taskrunner(&args));
+        String::from_utf8_lossy(&output.stdout).contains("waiting to restart")
+    };
+    let mut failing = scene.start(&["--restart", "--wait", "1m"], "exit 1");
+    wait_until(shows_backoff);
+    failing.kill();
+
+    let mut healthy = scene.start(&["--restart"], SERVE);
+    wait_for_runs(&scene, &[Failed, Failed, Failed, Running]);
+    assert!(!shows_backoff());
+    healthy.signal(Signal::TERM);
+    healthy.wait();
+    assert!(!shows_backoff());
+}

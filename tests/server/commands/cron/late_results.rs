@@ -1,0 +1,72 @@
+//! A result that misses its term is one true row.
+
+use taskrunner::election::RunOutcome::{Failed, Succeeded};
+
+use super::*;
+
+const SHORTEST_RUN: Duration = Duration::from_millis(300);
+
+/// Lets a run end while Redis refuses its result, and calls `meanwhile` once its term is over.
+fn record_late(mode: Mode, is_scheduled: bool, outcome: RunOutcome, meanwhile: fn(&JobFixture)) {
+    let exit = u8::from(outcome == Failed);
+    let job = JobFixture::new(mode, "", &format!("echo ran >> out; {WAIT_FOR_GO}; exit {exit}"));
+    if is_scheduled {
+        job.miss(1);
+    }
+    let machine = job.lead(&["--ttl", "5s", "--notify", "echo failed >> notified"]);
+    if !is_scheduled {
+        job.control("run");
+    }
+    job.fleet.wait_for_lines("out", 1);
+    let started = job.status().last_run.expect("it is running");
+    thread::sleep(SHORTEST_RUN);
+
+    job.fleet.server.command(&["ACL", "SETUSER", "default", "-hset"]);
+    job.fleet.write("go", "");
+    machine.prints("could not be recorded");
+    let term_end = SystemTime::now();
+    meanwhile(&job);
+    job.fleet.server.command(&["ACL", "SETUSER", "default", "+hset"]);
+
+    let run = job.wait_for_runs(&[outcome]).remove(0);
+    assert_eq!((run.started_at, run.due), (started.started_at, started.due));
+    assert!(run.ended_at >= Some(run.started_at + SHORTEST_RUN) && run.ended_at < Some(term_end), "{run:?}");
+    assert_has(&run.detail, &["recorded late"]);
+    assert_eq!(job.status().last_success, run.ended_at.filter(|_| outcome == Succeeded));
+
+    // A further run shows that any repeat or notification has had its chance.
+    job.wait_until_idle();
+    job.fleet.wait_for_leader(job.group, "first");
+    job.fleet.write("job.sh", "true");
+    job.control("run");
+    job.wait_for_runs(&[outcome, Succeeded]);
+    assert_eq!(job.fleet.read("out"), "ran\n");
+    assert_eq!(job.fleet.read("notified").is_empty(), outcome == Succeeded);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_requested_run_is_recorded_late() {
+    record_late(Mode::Cron, false, Succeeded, |_| {});
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_scheduled_run_keeps_its_start_and_length() {
+    record_late(Mode::Run, true, Succeeded, |_| {});
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_late_failure_is_notified() {
+    record_late(Mode::Cron, true, Failed, |_| {});
+    record_late(Mode::Run, false, Failed, |_| {});
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_late_result_restores_a_row_that_redis_has_lost() {
+    record_late(Mode::Run, true, Succeeded, |job| {
+        job.fleet.server.command(&["FLUSHALL"]);
+    });
+}
