@@ -328,7 +328,7 @@ fn a_printed_requeue_finds_its_letters_later_and_the_text_offers_those_of_earlie
         ([&bad[..], &slow, &down, &slow].concat(), 202),
     ] {
         let shop = Shop::new();
-        shop.instance().start().and_then(|runner| runner.stop(CAP)).expect("it starts and stops");
+        let _runner = shop.instance().task("mail", succeed).start().expect("it starts");
         // They are a millisecond apart, so an age would be wrong by the time it is pasted.
         let first_ms = (UNIX_EPOCH.elapsed().expect("a time") - MINUTE).as_millis();
         let mut admin = shop.server.admin();
