@@ -1,15 +1,5 @@
-//! The user guide. Find what you want to do, and start with the page beside it.
-//!
-//! | To | Start here | Then, as you need them |
-//! |---|---|---|
-//! | elect a leader | [Leader election] | [Replacing your lock], [Guarantees], [Fenced writes], [Shards], [Strict mode][strict mode], [Testing], [From Go to Rust] |
-//! | run commands | [Command line] | [A crontab on many machines], [Command reference] |
-//! | queue tasks | [Tasks] | [Task lifecycle], [Workers], [Dispatching], [Avoiding repeated work], [Rate and concurrency limits], [Workflows], [Inspecting tasks] |
-//! | schedule a job | [Choosing a scheduler] | [A job on a timer], [Periodic tasks] |
-//! | deploy, and be on call | [Going to production] | [Problems and alerts], [Dashboard], [Redis], [Monitoring], [Failover], [Upgrading] |
-//! | look something up | [Glossary] | [Platforms, features and logging], [Election reference], [Runner options], [Bounds and caveats], [Redis keys], [Performance], [Design], [Builds before 0.1.1] |
-//!
 #![doc = include_str!("guide/links.md")]
+#![doc = include_str!("guide/README.md")]
 
 // Each page defines its links as file paths, which work in the repository. `links.md` defines the same names as module
 // paths, and takes precedence in rustdoc because it is included first.
@@ -31,31 +21,41 @@ pages! {
 // Released paths whose pages are sections of others.
 
 /// Part of [`election`](crate::guide::election#following-the-leader).
+#[doc(hidden)]
 pub mod following {}
 
 /// Part of [`command_line`](crate::guide::command_line#scheduled-commands).
+#[doc(hidden)]
 pub mod scheduled_commands {}
 
 /// Part of [`tasks`](crate::guide::tasks#a-complete-application).
+#[doc(hidden)]
 pub mod application {}
 
 /// Part of [`lifecycle`](crate::guide::lifecycle#retries-and-dead-letters).
+#[doc(hidden)]
 pub mod retries {}
 
 /// Part of [`lifecycle`](crate::guide::lifecycle#timeouts-and-cancellation).
+#[doc(hidden)]
 pub mod cancellation {}
 
 /// Part of [`workers`](crate::guide::workers#middleware).
+#[doc(hidden)]
 pub mod middleware {}
 
 /// Part of [`dispatching`](crate::guide::dispatching#enqueuing-with-a-commit).
+#[doc(hidden)]
 pub mod transactions {}
 
 /// Part of [`dispatching`](crate::guide::dispatching#dispatching-from-other-languages).
+#[doc(hidden)]
 pub mod other_languages {}
 
 /// Part of [`problems`](crate::guide::problems#troubleshooting).
+#[doc(hidden)]
 pub mod troubleshooting {}
 
 /// Part of [`options`](crate::guide::options#bounds-and-caveats).
+#[doc(hidden)]
 pub mod limits {}

@@ -92,6 +92,9 @@ fn a_link_leads_to_the_same_section_in_rustdoc_and_in_the_repository() {
             let Some((file, section)) = target.split_once(".md") else { continue };
             let expected = match file.trim_start_matches("src/guide/") {
                 "../../README" => format!("crate{section}"),
+                "README" => format!("crate::guide{section}"),
+                // Rustdoc does not show it.
+                "CHANGELOG" => continue,
                 module => format!("crate::guide::{module}{section}"),
             };
             assert!(
@@ -104,14 +107,16 @@ fn a_link_leads_to_the_same_section_in_rustdoc_and_in_the_repository() {
 }
 
 #[test]
-fn each_page_is_in_the_crate_docs_and_linked_from_the_readme() {
-    let (modules, readme) = (read(&in_repository("src/guide.rs")), read(&in_repository("README.md")));
+fn each_page_is_in_the_crate_docs_and_in_the_index() {
+    let modules = read(&in_repository("src/guide.rs"));
     let (_, pages) = modules.split_once("pages! {").expect("the list of pages");
     let (pages, _) = pages.split_once('}').expect("its end");
-    for page in guide_pages() {
+    for page in guide_pages().filter(|page| !page.ends_with("README.md")) {
         let file = page.file_name().expect("a file").display();
         let name = page.file_stem().expect("a file");
         assert!(pages.split_whitespace().any(|listed| name == listed), "{file} is not in src/guide.rs");
-        assert!(links(&readme).contains(&&*format!("src/guide/{file}")), "the README has no link to {file}");
+        let index = if name == "early_builds" { "upgrading.md" } else { "README.md" };
+        let text = read(&page.with_file_name(index));
+        assert!(links(&text).contains(&&*file.to_string()), "{index} has no link to {file}");
     }
 }
