@@ -15,13 +15,13 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     ctrlc::set_handler(move || _ = signal.send(()))?; // Ctrl-C, SIGTERM or SIGHUP.
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "invoices")
-        .on_promote(|term| println!("{} leads, token {}", std::process::id(), term.token()))
+        .on_promote(|leadership| println!("{} leads, token {}", std::process::id(), leadership.token()))
         .on_demote(|demotion| println!("no longer leads: {}", demotion.reason))
         .heartbeat(Duration::from_secs(30)) // A step that takes longer counts as a hang.
         .lead(move |leadership| {
             loop {
                 send_invoices()?; // After an error, a panic or a hang, another instance takes over.
-                leadership.sleep(Duration::from_secs(2))?; // Fails when the term ends.
+                leadership.sleep(Duration::from_secs(2))?; // Fails once this instance no longer leads.
             }
         })
         .start()?;
