@@ -120,3 +120,19 @@ fn each_page_is_in_the_crate_docs_and_in_the_index() {
         assert!(links(&text).contains(&&*file.to_string()), "{index} has no link to {file}");
     }
 }
+
+#[test]
+fn only_the_pages_on_upgrading_name_a_release() {
+    let table = read(&in_repository("tests/releases.txt"));
+    let rows = table.lines().filter(|line| !line.starts_with('#'));
+    let releases: Vec<_> = rows.filter_map(|row| row.split_whitespace().next()).collect();
+    assert!(releases.contains(&"0.1.1"), "{releases:?}");
+
+    let is_on_upgrading = |page: &Path| page.ends_with("upgrading.md") || page.ends_with("early_builds.md");
+    for page in guide_pages().filter(|page| !is_on_upgrading(page)).chain([in_repository("README.md")]) {
+        let text = read(&page);
+        for name in releases.iter().copied().chain([env!("CARGO_PKG_VERSION"), "early_builds.md"]) {
+            assert!(!text.contains(name), "{}: move the remark on {name} to upgrading.md", page.display());
+        }
+    }
+}
