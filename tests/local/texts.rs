@@ -136,3 +136,14 @@ fn only_the_pages_on_upgrading_name_a_release() {
         }
     }
 }
+
+#[test]
+fn each_program_of_the_guide_is_a_cargo_example() {
+    let manifest = read(&in_repository("Cargo.toml"));
+    let entries = fs::read_dir(in_repository("src/guide/examples")).expect("it exists");
+    for program in entries.map(|entry| entry.expect("readable").path()).filter(|path| path.is_file()) {
+        let file = program.file_name().expect("a file").display();
+        let line = format!("path = \"src/guide/examples/{file}\"");
+        assert!(manifest.contains(&line), "Cargo.toml has no example for {file}");
+    }
+}
