@@ -174,7 +174,8 @@ impl RedisStore {
 
     /// Leases in the Redis Cluster of the nodes with these URLs. It does no I/O.
     ///
-    /// Name enough nodes that one of them is always up. The store finds the others. User and password must be the same
+    /// Name enough nodes that one of them is always up. The store learns of other nodes only from redirects, so name
+    /// the replicas too if the cluster has a single primary. User and password must be the same
     /// in all URLs, and are used for all nodes. A rejected login is not retried on other nodes.
     ///
     /// A leader keeps its term through a resharding, which moves its two keys together or within moments. Redis refuses

@@ -137,7 +137,7 @@ impl ClientBuilder {
 
     /// Calls `hook` with the task's name and [headers](super::Dispatch::header) at every dispatch, on the dispatching
     /// thread. It can add headers such as `traceparent`. A bulk dispatch calls it once. Several hooks run in the order in
-    /// which they were added.
+    /// which they were added. They do not see the tasks that a schedule adds.
     ///
     /// # Examples
     ///
