@@ -73,6 +73,7 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 /// - A client from `build_with_tls`, or with `set_danger_accept_invalid_hostnames`, is an error. Use the URL and
 ///   `with_tls`.
 /// - For timeouts, DNS resolvers and credential providers, use `call_limit`, `with_resolver` and `with_credentials`.
+/// - A `redis::Client` ignores `?db=3` in a `redis://` URL, so write the database as `/3`.
 /// - For Sentinel and Cluster, use a URL. A `Client` from that crate's Sentinel support would not follow a failover.
 ///
 /// ```
