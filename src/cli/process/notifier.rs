@@ -26,8 +26,10 @@ pub(crate) struct Notifier<'a> {
 
 impl Notifier<'_> {
     /// Runs the command, if there is one, and waits for it. Its failure is only reported.
-    pub(crate) fn notify(&self, term: &Term<'_>, result: &RunResult) {
-        let Some(command) = self.command else { return };
+    ///
+    /// Returns whether it has had its turn, which the end of the lease can prevent or cut short.
+    pub(crate) fn notify(&self, term: &Term<'_>, result: &RunResult) -> bool {
+        let Some(command) = self.command else { return true };
         let invocation = self.invocation(command, result);
 
         // No signal is ever sent here, so a stop does not cut the command short.
@@ -40,13 +42,15 @@ impl Notifier<'_> {
             on_demotion: OnDemotion::Continue,
         };
 
-        let failure = match supervisor.run(term).map(|run| run.ending) {
-            Ok(ending) if ending.outcome() == RunOutcome::Succeeded => return,
+        let ending = supervisor.run(term).map(|run| run.ending);
+        let failure = match &ending {
+            Ok(ending) if ending.outcome() == RunOutcome::Succeeded => return true,
             Ok(RunEnding::TimedOut(limit)) => format!("it took more than {limit:?}"),
             Ok(ending) => ending.to_string(),
             Err(error) => error.to_string(),
         };
         report(&format!("{}the --notify command failed: {failure}", self.job.message_prefix()));
+        ending.is_ok_and(|ending| ending.outcome() != RunOutcome::Interrupted)
     }
 
     /// The result goes into variables and standard input, so that the shell never evaluates it.

@@ -40,7 +40,8 @@ impl Planner {
         }
 
         // Another leader may have skipped further, and the schedule must not go back.
-        if record.last_due > late.run.due {
+        let known = self.memory.progress.and_then(|known| known.done_until);
+        if record.last_due.max(known) > late.run.due {
             finished.change = Change::default();
         }
         self.recorded(finished);

@@ -158,6 +158,7 @@ impl Planner {
     /// Takes note of a record that was just read.
     pub(super) fn remember(&mut self, record: &GroupStatus, effects: &mut Effects) {
         self.memory.note_progress(record);
+        self.memory.forget_replaced_result(record);
         self.memory.note_successes(record);
         self.memory.note_failure_elsewhere(record);
         self.memory.end_avoidance_if_due(record);
@@ -188,6 +189,17 @@ impl Memory {
             progress.unfinished = self.progress.and_then(|known| known.unfinished);
         }
         self.progress = Some(progress);
+    }
+
+    /// Drops an unrecorded result that nothing needs any more. After a loss of data, it would pass for the latest.
+    fn forget_replaced_result(&mut self, record: &GroupStatus) {
+        if let (Some(late), Some(last)) = (&self.unrecorded, &record.last_run)
+            && !last.is_same_run(&late.run)
+            && last.started_at > late.run.started_at
+            && late.run.due <= record.last_due
+        {
+            self.unrecorded = None;
+        }
     }
 
     fn note_successes(&mut self, record: &GroupStatus) {

@@ -133,8 +133,11 @@ impl ScheduledJob {
             // Dropped when this closure returns, which ends the watch before the scope waits for it.
             let (_running, ended) = bounded::<()>(0);
             let notifier = &executor.notifier;
+            let notify = move |result: &RunResult| {
+                notifier.notify(term, result);
+            };
 
-            let watch = move || self.watch(active, &ended, &abort, |result| notifier.notify(term, result));
+            let watch = move || self.watch(active, &ended, &abort, notify);
             let spawned = thread::Builder::new().name("tr-watch".to_owned()).spawn_scoped(scope, watch);
             spawned.map_err(|error| io_error("cannot start a thread", &error))?;
 
@@ -158,7 +161,7 @@ impl ScheduledJob {
 
         let is_written = matches!(write, Ok(ResultWrite::Written));
         match active.planned {
-            _ if is_written => self.conclude(active, finished, term, executor),
+            _ if is_written => self.conclude(finished),
             Some(run) => self.say(&format!(
                 "the run due at {} may be repeated, because its result could not be recorded",
                 rfc3339(run.due)
@@ -170,17 +173,21 @@ impl ScheduledJob {
                      it counts as abandoned until this process leads again",
                     finished.result.detail
                 ));
-                self.conclude(active, finished, term, executor);
+                self.conclude(finished);
             }
+        }
+
+        // The watch may have run `--notify` for this failure already.
+        let mut must_notify = finished.notifies && !active.background.is_some_and(Background::has_notified);
+        if must_notify && (is_written || active.planned.is_none()) {
+            must_notify = !executor.notifier.notify(term, &finished.result);
         }
 
         // Without an ending the command has not run, so there is no new result to keep.
         if !is_written && finished.ending.is_some() {
-            // A requested run notifies again, since the end of the term stops `--notify` too.
-            let has_notified = active.background.is_some_and(Background::has_notified);
             self.planner.not_recorded(LateResult {
                 run: active.record.clone(),
-                finished: FinishedRun { notifies: finished.notifies && !has_notified, ..finished.clone() },
+                finished: FinishedRun { notifies: must_notify, ..finished.clone() },
                 ended_at,
                 last_success: change.last_success,
             });
@@ -222,21 +229,11 @@ impl ScheduledJob {
     }
 
     /// Tells the planner and the user that the run is over.
-    fn conclude(
-        &mut self,
-        active: &ActiveRun<'_>,
-        finished: &FinishedRun,
-        term: &Term<'_>,
-        executor: &Executor<'_>,
-    ) {
+    fn conclude(&mut self, finished: &FinishedRun) {
         self.planner.recorded(finished);
 
         if let Some(message) = finished.change.describe_merge() {
             self.say(&message);
-        }
-        // The watch may have run `--notify` for this failure already.
-        if finished.notifies && !active.background.is_some_and(Background::has_notified) {
-            executor.notifier.notify(term, &finished.result);
         }
     }
 }

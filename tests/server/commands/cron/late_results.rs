@@ -21,9 +21,7 @@ fn record_late(mode: Mode, is_scheduled: bool, outcome: RunOutcome, meanwhile: f
     let started = job.status().last_run.expect("it is running");
     thread::sleep(SHORTEST_RUN);
 
-    job.fleet.server.command(&["ACL", "SETUSER", "default", "-hset"]);
-    job.fleet.write("go", "");
-    machine.prints("could not be recorded");
+    refuse_result(&job, &machine);
     let term_end = SystemTime::now();
     meanwhile(&job);
     job.fleet.server.command(&["ACL", "SETUSER", "default", "+hset"]);
@@ -34,11 +32,7 @@ fn record_late(mode: Mode, is_scheduled: bool, outcome: RunOutcome, meanwhile: f
     assert_has(&run.detail, &["recorded late"]);
     assert_eq!(job.status().last_success, run.ended_at.filter(|_| outcome == Succeeded));
 
-    // A further run shows that any repeat or notification has had its chance.
-    job.wait_until_idle();
-    job.fleet.wait_for_leader(job.group, "first");
-    job.fleet.write("job.sh", "true");
-    job.control("run");
+    run_once_more(&job);
     job.wait_for_runs(&[outcome, Succeeded]);
     assert_eq!(job.fleet.read("out"), "ran\n");
     assert_eq!(job.fleet.read("notified").is_empty(), outcome == Succeeded);
@@ -69,4 +63,62 @@ fn a_late_result_restores_a_row_that_redis_has_lost() {
     record_late(Mode::Run, true, Succeeded, |job| {
         job.fleet.server.command(&["FLUSHALL"]);
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_failure_that_was_notified_in_its_term_is_not_notified_again() {
+    let job = JobFixture::new(Mode::Run, "", &format!("echo ran >> out; {WAIT_FOR_GO}; exit 1"));
+    let machine =
+        job.lead(&["--ttl", "8s", "--on-renew-error", "demote", "--notify", "echo failed >> notified"]);
+    job.control("run");
+    refuse_result(&job, &machine);
+    job.fleet.wait_for_lines("notified", 1);
+    job.fleet.server.command(&["ACL", "SETUSER", "default", "+hset"]);
+    job.wait_for_runs(&[Failed]);
+
+    run_once_more(&job);
+    job.wait_for_runs(&[Failed, Succeeded]);
+    assert_eq!(job.fleet.read("notified"), "failed\n");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_result_that_later_runs_have_replaced_does_not_return_after_a_data_loss() {
+    let job = JobFixture::new(Mode::Run, "missed=all", &format!("echo ran >> out; {WAIT_FOR_GO}; exit 1"));
+    job.miss(2);
+    let first = job.lead(&["--ttl", "5s", "--notify", "echo failed >> notified"]);
+    refuse_result(&job, &first);
+    first.signal(Signal::STOP);
+    job.fleet.server.command(&["ACL", "SETUSER", "default", "+hset"]);
+
+    job.fleet.write("job.sh", "true");
+    let mut second = job.start("second", &[]);
+    second.prints("the next run is due");
+    second.signal(Signal::TERM);
+    second.wait();
+    first.signal(Signal::CONT);
+    first.prints("the next run is due");
+
+    job.fleet.server.command(&["FLUSHALL"]);
+    first.prints("Redis has lost the record");
+    run_once_more(&job);
+    assert_eq!(job.wait_for_runs(&[Succeeded])[0].due, None);
+    assert_eq!(job.fleet.read("notified"), "");
+}
+
+/// Lets the first run end while Redis refuses its result, and waits for the end of its term.
+fn refuse_result(job: &JobFixture, machine: &Process) {
+    job.fleet.wait_for_lines("out", 1);
+    job.fleet.server.command(&["ACL", "SETUSER", "default", "-hset"]);
+    job.fleet.write("go", "");
+    machine.prints("could not be recorded");
+}
+
+/// A further run shows that any repeat or notification has had its chance.
+fn run_once_more(job: &JobFixture) {
+    job.wait_until_idle();
+    job.fleet.wait_for_leader(job.group, "first");
+    job.fleet.write("job.sh", "true");
+    job.control("run");
 }
