@@ -29,11 +29,12 @@ impl StoredProbe {
     /// Whether the earlier sample has vanished, and probably not by a removal.
     ///
     /// A removal leaves no trace, but a server that loses its data also forgets the group's terms. On a cluster those can be on
-    /// another node, so an interruption counts too.
+    /// another node, so an interruption counts too if no schedule is left.
     pub(crate) fn shows_loss_since(&self, earlier: &Self) -> bool {
         let has_vanished = earlier.sample.is_some() && self.sample != earlier.sample;
         let knows_terms = self.tokens.iter().any(|token| earlier.tokens.contains(token));
-        has_vanished && (!knows_terms || self.interruptions != earlier.interruptions)
+        let may_have_restarted = self.sample.is_none() && self.interruptions != earlier.interruptions;
+        has_vanished && (!knows_terms || may_have_restarted)
     }
 }
 

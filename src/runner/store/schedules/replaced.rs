@@ -3,8 +3,11 @@
 //! It does not catch up. But an occurrence of the last minute that both timings have has only raced with the leader, and stays due.
 
 use std::iter;
+use std::sync::{LazyLock, Mutex};
+use std::time::Duration;
 
-use crate::base::log;
+use crate::base::log::WarningLimit;
+use crate::base::{Instant, locked, log};
 use crate::runner::model::ScheduleRecord;
 use crate::runner::store::QueueStore;
 use crate::schedule::{Missed, ScheduleTiming};
@@ -41,10 +44,11 @@ impl ReplacedSchedule {
         let group = &queue.keys.group;
         if self.is_paused {
             if self.was_moved {
-                log::warn!(
-                    "group {group:?}: the schedule {name:?} is no longer paused, since it has moved to queue {:?}",
+                let message = format!(
+                    "the schedule {name:?} is no longer paused, since it has moved to queue {:?}",
                     queue.name
                 );
+                log_loss(group, "pause", &message);
             }
             return;
         }
@@ -52,12 +56,26 @@ impl ReplacedSchedule {
         let from = self.continues_from(new, now);
         let mut pending = occurrences(&self.timing, self.done_until, now);
         if let Some(dropped) = pending.find(|at| *at <= from || !is_due_at(new, *at)) {
-            log::warn!(
-                "group {group:?}: the schedule {name:?} drops what has been due for {}s, since a new timing or queue does not \
-                 catch up; `taskrunner queue schedules run` runs it now",
+            let message = format!(
+                "the schedule {name:?} drops what has been due for {}s, unless the leader has just dispatched it; \
+                 a new timing or queue does not catch up",
                 (now - dropped) / 1000
             );
+            log_loss(group, "occurrence", &message);
         }
+    }
+}
+
+/// A deploy can change thousands of schedules, so a group gets one warning of each kind a minute.
+fn log_loss(group: &str, kind: &str, message: &str) {
+    static LOSSES: LazyLock<Mutex<WarningLimit<String>>> =
+        LazyLock::new(|| Mutex::new(WarningLimit::new(Duration::from_secs(60))));
+
+    let is_warning = locked(&LOSSES).count(format!("{kind} {group}"), Instant::now()).is_some();
+    if is_warning {
+        log::warn!("group {group:?}: {message} (for a minute, further ones are logged at the debug level)");
+    } else {
+        log::debug!("group {group:?}: {message}");
     }
 }
 

@@ -46,9 +46,9 @@ fn only_a_pending_occurrence_of_the_last_minute_that_both_timings_have_survives(
             assert_eq!(runs.until("raced"), [("raced".to_owned(), Some(recent))]);
         }
 
-        // Each of the three changes drops two occurrences, and two of them are moves.
+        // Each of the three changes drops two occurrences, and warns of the first. Two of them are moves.
         let parts = ["\"old\" drops", "\"unshared\" drops", " drops ", "\"paused\" is no longer paused"];
-        assert_eq!(parts.map(|part| warnings.with(part).len()), [3, 3, 6, 2]);
+        assert_eq!(parts.map(|part| warnings.with(part).len()), [3, 0, 3, 2]);
     });
 }
 
