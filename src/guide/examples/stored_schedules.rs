@@ -16,25 +16,30 @@ fn report_task() -> Task<String> {
 }
 
 fn sync(context: &Context, (): ()) -> TaskResult {
+    // List first, so that a customer who signs up during the sync keeps their schedule.
+    let client = context.client();
+    let mut unwanted = HashSet::new();
+    for queue in client.inspector().queue_names()? {
+        for schedule in client.for_queue(&queue)?.schedules()? {
+            if schedule.stored && schedule.task == "report" && schedule.name.starts_with("report:") {
+                unwanted.insert(schedule.name);
+            }
+        }
+    }
+
     // Read these from your database, and return its error if that fails.
     let customers = [("acme", "Europe/London"), ("globex", "America/New_York")];
 
-    let client = context.client();
-    let mut wanted = HashSet::new();
     let mut result = Ok(());
     for (customer, zone) in customers {
         let name = format!("report:{customer}");
         let morning = Schedule::cron("0 8 * * *", zone).name(&name);
         // One customer's invalid zone must not stop the others.
         result = result.and(client.set_schedule(report_task(), customer, morning));
-        wanted.insert(name);
+        unwanted.remove(&name);
     }
-    for queue in client.inspector().queue_names()? {
-        for schedule in client.for_queue(&queue)?.schedules()? {
-            if schedule.name.starts_with("report:") && !wanted.contains(&schedule.name) {
-                client.remove_schedule(&schedule.name)?;
-            }
-        }
+    for name in unwanted {
+        client.remove_schedule(&name)?;
     }
     Ok(result?)
 }
@@ -43,7 +48,8 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let (signal, signals) = mpsc::channel();
     ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
-    let sync_task = Task::<()>::new("sync-reports").unique(5 * MINUTE);
+    // A retry would keep the lock, and so hold up the next syncs.
+    let sync_task = Task::<()>::new("sync-reports").unique(5 * MINUTE).retries(0);
     let runner = TaskRunner::builder(&url, "shop")
         .task(report_task(), |_: &Context, customer: String| -> TaskResult {
             println!("a report for {customer}");

@@ -8,17 +8,27 @@ use crate::guide::examples;
 fn the_guides_program_prunes_every_queue_and_restores_its_schedules_after_an_empty_restart() -> TaskResult {
     let mut server = Server::start();
     let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
+    let report = Task::<String>::new("report").queue("former");
     for name in ["report:departed", "unrelated"] {
-        client.set_schedule(note().queue("former"), "", rarely(name))?;
+        client.set_schedule(&report, "", rarely(name))?;
     }
+    // These two are listed before the departed customer.
+    client.set_schedule(note().queue("former"), "", rarely("report:another-task"))?;
+    let builder = TaskRunner::builder(server.url(), "shop").queue("former".into());
+    let (declaring, _runs) = Runs::start(builder.periodic(&report, "", rarely("report:declared")), report);
     let exists = |name| client.schedule(name).ok().map(|found| found.is_some());
     // This saves the wait for the sync's next occurrence.
     let sync = || wait_until(|| client.run_schedule("sync-reports").is_ok());
+    wait_until(|| exists("report:declared") == Some(true));
 
     let _program = examples::start("stored_schedules", &server.url());
     sync();
     wait_until(|| exists("report:departed") == Some(false));
-    assert_eq!(["report:acme", "report:globex", "unrelated"].map(exists), [Some(true); 3]);
+    assert_eq!(
+        ["report:acme", "report:globex", "report:another-task", "unrelated"].map(exists),
+        [Some(true); 4]
+    );
+    declaring.stop(CAP)?;
 
     server.restart();
     sync();
