@@ -83,8 +83,9 @@ impl PeriodicScheduler {
         if !self.declared.has_stored {
             return Ok(next_look);
         }
-        let (election, _) = term.chores.identity.wait();
-        term.chores.schedule_watch.add(&mut term.session, election.term());
+        if let Some((election, _)) = term.chores.identity.get() {
+            term.chores.schedule_watch.add(&mut term.session, election.term());
+        }
         Ok(next_look.min(self.stored.run(term, &mut self.planner, now)?))
     }
 }
