@@ -136,7 +136,10 @@ impl Connection {
             Topology::Server | Topology::Sentinel(_) => (Scope::Primary, None),
         };
         let mut response = Response::default();
-        let mut resends = Resends::new(map.as_ref().map_or(0, |map| map.node_count()));
+        let mut resends = Resends::new(match &map {
+            Some(map) if !self.has_searched_in_vain => map.node_count(),
+            _ => 1,
+        });
         let mut refusal_of_replica = None;
         let mut pending = request.positions();
 
@@ -177,8 +180,17 @@ impl Connection {
                     route = self.route_after(redirect, request);
                 }
             }
+            let searched_from = self.connector.next_node;
             attempt = self.exchange(&route, Pipeline { request, pending: &pending, wait }, deadline);
+            resends.note_search(self.connector.next_node.saturating_sub(searched_from));
         };
+
+        if let Scope::Slot(slot) = scope {
+            self.has_searched_in_vain = attempt
+                .results
+                .iter()
+                .any(|result| attempt.redirect(slot, result) == Some(Redirect::NextNode));
+        }
 
         response.is_outdated = attempt.is_outdated;
         response.route = CallRoute { kept: attempt.kept.take(), is_split: pending.len() < request.len() };

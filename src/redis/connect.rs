@@ -65,7 +65,7 @@ pub(super) struct Connector {
     pub(super) endpoint: Endpoint,
     pub(super) usage: &'static Usage,
     /// Which node of a cluster is tried next, if any one will do.
-    next_node: usize,
+    pub(super) next_node: usize,
     pub(super) shared: Arc<Shared>,
     /// Keeps the Sentinels polled, from the first connection on.
     pollers: Option<Arc<Vec<Poller>>>,

@@ -37,6 +37,8 @@ pub(crate) struct Subscription {
     subscribed_at: Instant,
     /// On a cluster, the slot whose node it should be connected to.
     slot: Option<u16>,
+    /// When to try that node again, if it has refused a connection.
+    follow_at: Instant,
     waker: Waker,
 }
 
@@ -79,6 +81,7 @@ impl Subscription {
             channels: Vec::new(),
             subscribed_at: Instant::now(),
             slot: None,
+            follow_at: Instant::now(),
             waker: Waker::new()?,
         })
     }
@@ -158,11 +161,17 @@ impl Subscription {
     }
 
     /// A connection to replace this one, if another node is known to have the slot and can be reached.
-    fn follow_slot(&self, old: &Connected, deadline: &Deadline) -> Option<Connected> {
+    fn follow_slot(&mut self, old: &Connected, deadline: &Deadline) -> Option<Connected> {
         let Topology::Cluster(map) = &self.connector.endpoint.topology else { return None };
-        let node = map.node_of(self.slot?).filter(|node| *node != old.address)?;
+        let node = map
+            .node_of(self.slot?)
+            .filter(|node| *node != old.address && Instant::now() >= self.follow_at)?;
         // The calls to that node report what is wrong with it.
-        self.connector.connect_to(&node, 2, deadline).ok()
+        let new = self.connector.connect_to(&node, 2, deadline).ok();
+        if new.is_none() {
+            self.follow_at = Instant::now() + NODE_CHECK_INTERVAL;
+        }
+        new
     }
 
     fn until_next_check(&self, connected: &Connected) -> Duration {

@@ -35,6 +35,8 @@ pub(crate) struct Connection {
     connected: HashMap<Option<Address>, Connected>,
     /// The node of a cluster that was asked last for a slot whose node was unknown.
     any_node: Option<Address>,
+    /// Whether the last call found no node that serves its slot. The next one then does not ask them all again.
+    pub(super) has_searched_in_vain: bool,
     last_server: Option<Address>,
     waker: Waker,
     pub(crate) guard: ChangeGuard,
@@ -101,6 +103,7 @@ impl Connection {
             connector,
             connected: HashMap::new(),
             any_node: None,
+            has_searched_in_vain: false,
             last_server: None,
             waker,
             guard: ChangeGuard::default(),

@@ -92,8 +92,13 @@ pub(super) fn decide(attempt: &Attempt, pending: &[usize], scope: Scope, past: &
 }
 
 impl Resends {
-    pub(super) fn new(known_nodes: usize) -> Self {
-        Self { nodes_left: known_nodes, ..Self::default() }
+    pub(super) fn new(nodes_left: usize) -> Self {
+        Self { nodes_left, ..Self::default() }
+    }
+
+    /// A resend has tried to connect to this many nodes. All but the last were down, and count as asked.
+    pub(super) fn note_search(&mut self, tried: usize) {
+        self.nodes_left = self.nodes_left.saturating_sub(tried.saturating_sub(1));
     }
 
     pub(super) fn note(&mut self, next: &Next) {

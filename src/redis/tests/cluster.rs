@@ -188,6 +188,24 @@ fn a_slot_that_nobody_serves_is_asked_for_at_each_node() {
 }
 
 #[test]
+fn a_search_for_an_unserved_slot_goes_round_once_and_is_not_repeated() {
+    let unserving = || node(vec!["-CLUSTERDOWN Hash slot not served\r\n".to_owned(); 10]);
+    let scripts = |asked: Vec<String>| asked.iter().filter(|name| *name == "EVAL").count();
+    let down = || ([127, 0, 0, 1], servers::free_port()).into();
+    let only = unserving();
+    look_within(&cluster(&[only.address, down(), down()]), LONG).expect_err("nobody serves it");
+    assert_eq!(scripts(only.asked()), 2);
+
+    let nodes = [(); 3].map(|()| unserving());
+    let mut connection = connection_to(&cluster(&nodes.each_ref().map(|node| node.address)));
+    for _ in 0..2 {
+        look(&mut connection, LONG).expect_err("nobody serves it");
+    }
+    // The first call is resent to each node, and the second only once.
+    assert_eq!(nodes.iter().map(|node| scripts(node.asked())).sum::<usize>(), 4 + 2);
+}
+
+#[test]
 fn a_script_that_raises_a_refusal_is_sent_again_only_after_readonly() {
     for code in ["TRYAGAIN", "CLUSTERDOWN", "LOADING", "MASTERDOWN", "READONLY"] {
         let seed = node([format!("-{code} no script: on @user_script:1.\r\n")]);
