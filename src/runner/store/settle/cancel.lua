@@ -32,10 +32,10 @@ check_access(cancelled, 'ZREM')
 -- Keeps the id where all instances look, and notifies them.
 local function request()
   local now = server_millis()
+  redis.call('ZADD', cancelled, digits(now), id)
   -- Those that no instance of this version has ended.
   local outdated = redis.call('ZRANGE', cancelled, '-inf', digits(now - CANCELLATION_LASTS), 'BYSCORE', 'LIMIT', 0, 1000)
   call_in_parts('ZREM', cancelled, outdated)
-  redis.call('ZADD', cancelled, digits(now), id)
   redis.call('PEXPIRE', cancelled, CANCELLATION_LASTS)
   -- If the user may not publish, the instances find the id with their next heartbeats.
   redis.pcall('PUBLISH', channel, id)
