@@ -3,8 +3,10 @@
 use super::handle::Monitor;
 use super::snapshot::GroupSnapshot;
 use crate::base::text::counted;
+use crate::election::store::group_in;
 use crate::election::{self, GroupKind, keys};
 use crate::records;
+use crate::redis::{CallError, ErrorCode};
 use crate::runner::diagnosis::action::QueueAction;
 use crate::runner::{Error, GroupOrphans};
 
@@ -19,7 +21,10 @@ impl Monitor {
     #[doc(hidden)]
     pub fn forget(&self, name: &str) -> Result<Vec<String>, Error> {
         let in_use = |uses: &str| Error::options(format!("group {name:?} is still in use: it has {uses}"));
-        let mut snapshot = self.snapshot_of(name).map_err(Error::looked_up)?;
+        let mut snapshot = match self.snapshot_of(name) {
+            Ok(snapshot) => snapshot,
+            Err(error) => return self.forget_beside_data(name, error).map_err(Error::looked_up),
+        };
         let group = &mut snapshot.groups[0];
         let has_queues = group.status.kind == Some(GroupKind::Queue) || !group.queues.is_empty();
         let mut orphans = GroupOrphans::default();
@@ -62,6 +67,19 @@ impl Monitor {
         let history = (group.status.exists && !is_only_a_lock).then(|| "its history".to_owned());
         let tasks = (tasks > 0).then(|| format!("{} that dead instances held", counted(tasks, "task")));
         Ok(history.into_iter().chain(parts).chain(tasks).collect())
+    }
+
+    /// Forgets a group that cannot be read because the user has given its lease key another type. Otherwise returns the error.
+    fn forget_beside_data(&self, name: &str, error: election::Error) -> Result<Vec<String>, election::Error> {
+        if self.store().lease_prefix().is_none() || CallError::code_in(&error) != Some(ErrorCode::WrongType) {
+            return Err(error);
+        }
+        let group = group_in(self.store(), name)?;
+        if self.groups()?.iter().all(|listed| listed.lease.key != group.lease()) {
+            return Ok(Vec::new());
+        }
+        records::forget_records(self.store(), name, group.lease())?.ok_or(error)?;
+        Ok(vec!["its history".to_owned()])
     }
 }
 

@@ -13,9 +13,11 @@ use crate::records::{GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
 
 pub(crate) fn status_json(status: &GroupStatus) -> String {
     let leader = status.lease.leader.as_ref();
+    let holder =
+        if status.is_taken_for_good() { status.leader_name() } else { leader.map(|it| it.id.as_str()) };
     JsonObject::new("group", status.name.as_deref())
         .field("key", status.lease.key.as_str())
-        .field("holder", leader.map(|leader| leader.id.as_str()))
+        .field("holder", holder)
         .field("token", leader.and_then(|leader| leader.token))
         .field("remaining_ms", status.lease.remaining.and_then(|it| u64::try_from(it.as_millis()).ok()))
         .field("exists", status.exists)

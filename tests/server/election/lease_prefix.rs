@@ -179,6 +179,19 @@ fn a_group_can_be_forgotten_after_a_rollback_and_its_key_reused() {
 }
 
 #[test]
+fn a_group_can_be_forgotten_after_its_key_has_become_a_hash() {
+    let server = Server::start();
+    let store = open(&server.url(), "app:");
+    leads(&start(instance(&store, "leader")));
+    server.command(&["HSET", "app:leader", "name", "Ada"]);
+
+    let monitor = Monitor::new(store);
+    assert_eq!(monitor.forget("leader").expect("nobody can lead"), ["its history"]);
+    assert_eq!(monitor.forget("leader").expect("it is gone"), [""; 0]);
+    assert_eq!(server.command(&["HGET", "app:leader", "name"]).text(), "Ada");
+}
+
+#[test]
 fn advice_on_permissions_names_the_prefix_and_can_be_followed() {
     let server = Server::start();
     let store = open(&server.url().replace("//", "//svc:svc@"), "my app*:");

@@ -11,7 +11,7 @@ local is_custom = ARGV[1] == '1'
 local function is_held()
   if not is_custom then return redis.call('GET', lease) end
   local holder = redis.call('HMGET', term_key, 'holder')[1]
-  return holder and redis.call('GET', lease) == holder
+  return holder and redis.pcall('GET', lease) == holder
 end
 
 local refused = check_write(term_key)

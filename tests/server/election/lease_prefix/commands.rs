@@ -156,6 +156,7 @@ fn a_key_without_expiry_fails_the_check_and_its_value_is_not_shown() {
     let mut status = Process::capture(&mut redis.command("status --group leader --check"));
     assert_eq!(status.exit_code(), 3);
     assert!(!status.printed().contains("hunter2"), "{}", status.printed());
+    redis.prints("status --group leader --format json", r#""holder":"another program""#);
 }
 
 #[test]
