@@ -226,6 +226,9 @@ impl Following {
         let is_held_by_another = retry_at > step.now;
         let ask_at = if is_held_by_another {
             retry_at + step.jitter()
+        } else if step.is_shard && step.now >= step.candidacy.contends_from() {
+            // The shard is still assigned to this instance, so there is no rival to avoid, and a run may be waiting.
+            step.now
         } else {
             earliest_request(step) + step.short_jitter()
         };

@@ -79,9 +79,9 @@ fn a_job_that_a_fence_rejects_everywhere_is_one_problem_until_an_operator_sets_t
 #[test]
 #[ignore = "slow"]
 fn a_due_time_between_a_failed_term_and_the_next_is_not_skipped() {
-    // The jitter makes most restarts of a term outlast the interval.
+    // The interval is so short that a due time falls in many restarts of the term.
     let job = JobFixture::every("10ms", Mode::Cron, "missed=skip", "sleep 0.02; exit 2");
-    let _machine = start(&job, "first", &["--jitter", "200ms"]);
+    let _machine = start(&job, "first", &[]);
     let runs = wait_for(&job, 8, Failed);
     assert_tokens_grow(&runs);
     // The old term skips the times that passed during its run. The new one must begin with a run.

@@ -25,3 +25,13 @@ fn a_shard_tries_again_within_a_fifth_of_the_ttl_however_long_an_outage_lasts() 
         scene.answer(at, refused(), &["failed acquire: oh"]);
     }
 }
+
+#[test]
+fn a_shard_that_steps_down_without_a_pause_contends_without_jitter() {
+    let mut scene = Scene::of(SHARD, JITTER, 0.0);
+    scene.at(0, Input::SetCandidate(true), &["acquire attempt 1 floor 0 by 500"]);
+    scene.answer(10, won(7), &["promoted 7 until 950", "leader me 7"]);
+    scene.dice = 0.9;
+    scene.at(100, step_down(0), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
+    scene.answer(110, Ok(Answer::Released), &["done", "acquire attempt 2 floor 7 by 610"]);
+}
