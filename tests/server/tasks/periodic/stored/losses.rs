@@ -52,6 +52,6 @@ fn a_gauge_counts_them() {
         line.rsplit(' ').next()?.parse::<f64>().ok()
     };
     assert_eq!(count(), Some(1.));
-    server.command(&["DEL", "shop:queue:stored-due:shop"]);
+    runner.client().remove_schedule("ada").expect("an answer");
     assert_eq!(count(), Some(0.));
 }
