@@ -25,9 +25,12 @@ use super::endpoint::Topology;
 use super::endpoint::cluster::Redirect;
 use super::endpoint::server::Address;
 use super::error::CallError;
+use crate::base::Instant;
 
 /// How long to wait after TRYAGAIN: the keys of the slot are being moved one by one.
 const MOVING_PAUSE: Duration = Duration::from_millis(20);
+/// If no node serves a slot, calls are resent only once for this long, which keeps the outage quiet.
+const SEARCH_PAUSE: Duration = Duration::from_secs(10);
 
 const HALF_MOVED: &str = "the cluster is moving the slot, and its keys stayed at two nodes for all the time allowed; if nobody \
     continues the move, finish it (MIGRATE the rest, then CLUSTER SETSLOT ... NODE at both nodes), or bring the keys \
@@ -136,10 +139,8 @@ impl Connection {
             Topology::Server | Topology::Sentinel(_) => (Scope::Primary, None),
         };
         let mut response = Response::default();
-        let mut resends = Resends::new(match &map {
-            Some(map) if !self.has_searched_in_vain => map.node_count(),
-            _ => 1,
-        });
+        let searchable = map.as_ref().filter(|_| Instant::now() >= self.next_search_at);
+        let mut resends = Resends::new(searchable.map_or(1, |map| map.node_count()));
         let mut refusal_of_replica = None;
         let mut pending = request.positions();
 
@@ -185,11 +186,11 @@ impl Connection {
             resends.note_search(self.connector.next_node.saturating_sub(searched_from));
         };
 
-        if let Scope::Slot(slot) = scope {
-            self.has_searched_in_vain = attempt
-                .results
-                .iter()
-                .any(|result| attempt.redirect(slot, result) == Some(Redirect::NextNode));
+        if let Scope::Slot(slot) = scope
+            && searchable.is_some()
+            && attempt.results.iter().any(|result| attempt.redirect(slot, result) == Some(Redirect::NextNode))
+        {
+            self.next_search_at = Instant::now() + SEARCH_PAUSE;
         }
 
         response.is_outdated = attempt.is_outdated;

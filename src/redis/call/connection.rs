@@ -35,8 +35,8 @@ pub(crate) struct Connection {
     connected: HashMap<Option<Address>, Connected>,
     /// The node of a cluster that was asked last for a slot whose node was unknown.
     any_node: Option<Address>,
-    /// Whether the last call found no node that serves its slot. The next one then does not ask them all again.
-    pub(super) has_searched_in_vain: bool,
+    /// From when a call may ask all nodes for its slot again, after one has done so in vain.
+    pub(super) next_search_at: Instant,
     last_server: Option<Address>,
     waker: Waker,
     pub(crate) guard: ChangeGuard,
@@ -103,7 +103,7 @@ impl Connection {
             connector,
             connected: HashMap::new(),
             any_node: None,
-            has_searched_in_vain: false,
+            next_search_at: Instant::now(),
             last_server: None,
             waker,
             guard: ChangeGuard::default(),
