@@ -38,8 +38,8 @@ every        7  `every` has one success in each period, through kills, deploys, 
 logins       7  `every` and tasks while tokens expire, with and without `valid_for`, on one server, on Sentinel and on a cluster
 lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can
 fenced       4  fences in Redis, Postgres and (but for --short) PgBouncer, MariaDB and SQLite, through kills, hangs and failovers; needs apt
-old-locks    4  rolling deploys from redis-py and (but for --short) rslock, and back; installs both
-prefix       2  the server tests of the election again, under a lease prefix and its ACL
+old-locks    3  rolling deploys from redis-py and (but for --short) rslock, and back; installs both
+prefix       1  the server tests of the election again, under a lease prefix and its ACL
 growth       1  threads, descriptors and memory through many changes of the leader
 upgrade     40  each release but the first, and this build, in one group, rolled forward and back; needs the git history
 released    17  every check on every data format, and the tests of the last two releases on this build; needs the git history
