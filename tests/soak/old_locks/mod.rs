@@ -69,6 +69,7 @@ fn new_instance() {
     elector.stop().expect("it stops");
 }
 
+#[allow(clippy::print_stdout, reason = "it reports how much it has tried")]
 fn roll_back_and_forth(mut old: Command) {
     let server = Server::start();
     let journal = Journal::of_text();
