@@ -217,7 +217,7 @@ fn ignore_key_beside_shards(
         Err(error) => error.code() == Some(ErrorCode::WrongType),
     };
     if is_foreign && keys::is_custom(lease) && matches!(Roster::read(session, lease), Ok(Some(_))) {
-        // No key is named like a crontab's pseudo-lease, so this read yields the server's time.
+        // This read only fetches the server's time, through a key that is never the user's.
         let time = session.read_one(&keys::crontab(lease), &[fields::NAME.name.into()], false)?.time;
         return Ok(RawRecord { time, ..RawRecord::default() });
     }
