@@ -13,6 +13,7 @@
 
 pub(super) mod declarations;
 mod group;
+mod moves;
 pub(super) mod probe;
 mod replaced;
 pub(super) mod run;

@@ -4,9 +4,13 @@
 //! A change succeeds once the given number of `replicas` have it.
 
 use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
 
 use super::ScheduleStore;
+use super::replaced::ReplacedSchedule;
 use super::stored::{SetOutcome, name_is_declared};
+use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
 use crate::runner::store::reply::is_denied;
@@ -14,38 +18,46 @@ use crate::runner::store::{QueueStore, Registry};
 
 /// How often one call moves a schedule that other clients keep moving back.
 const MAX_MOVES: usize = 100;
+/// The longest pause between two attempts.
+const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 impl ScheduleStore<'_> {
     /// Stores a schedule in this queue, in place of any stored one with its name.
-    ///
-    /// Clients may set it in different queues at once. Each writes after it has removed, so one copy remains. Each looks
-    /// at the other queues again after it has added, so only one does.
     pub(crate) fn set_in_group(&mut self, schedule: &DeclaredSchedule, replicas: u32) -> Result<(), Error> {
         let name = schedule.name.as_str();
-        for round in 0..MAX_MOVES {
+        let began = Instant::now();
+        let mut is_set = false;
+        for _ in 0..MAX_MOVES {
             // The leader looks only at registered queues.
             let registry = self.session.registry().ensure_registered()?;
             let elsewhere = self.find_elsewhere(&registry, name)?;
-            if round > 0 && elsewhere.iter().all(|(_, found)| !found.is_stored) {
+            if is_set && elsewhere.iter().all(|(_, found)| !found.is_stored) {
                 return Ok(());
             }
             if let Some((queue, _)) = elsewhere.iter().find(|(_, found)| found.is_declared()) {
                 return Err(name_is_declared("set", name, queue));
             }
 
-            // The old one goes first, so that no occurrence is dispatched in two queues.
-            let mut taken = Vec::new();
-            for (queue, _) in &elsewhere {
-                self.check_settable(name)?;
-                taken.extend(self.session.for_queue(queue).schedules().take_stored(name)?);
-            }
-            let moved = taken.into_iter().max_by_key(|old| old.done_until);
-            if self.write_stored(schedule, moved, replicas)? == SetOutcome::Kept {
-                return Ok(());
+            let here = self.read_stored(name)?.as_ref().and_then(ReplacedSchedule::in_place);
+            let is_move = !elsewhere.is_empty();
+            let outcome = if here.is_some() && !is_move {
+                self.write_stored(schedule, here, None, replicas)?
+            } else {
+                self.move_here(schedule, here, elsewhere, replicas)?
+            };
+            is_set = outcome == SetOutcome::Set;
+            match outcome {
+                // Look again, since a client of an older release needs no claim to put it back.
+                SetOutcome::Set if is_move => {}
+                SetOutcome::Set => return Ok(()),
+                // Two clients can cancel each other's claims, so they must get out of step.
+                SetOutcome::Unclaimed => {
+                    thread::sleep(began.elapsed().min(MAX_PAUSE).mul_f64(rand::random()))
+                }
             }
         }
         let what = format!(
-            "other clients keep moving the schedule {name:?}, so it may be in two queues; set it again"
+            "other clients keep moving the schedule {name:?}, so it may be in no queue or in two; set it again"
         );
         Err(Error::new(ErrorKind::Unknown, what))
     }
@@ -60,6 +72,10 @@ impl ScheduleStore<'_> {
         // A declared schedule can hide a stored one.
         for (queue, _) in &elsewhere {
             removed += self.session.for_queue(queue).schedules().remove_stored(&[name], replicas)?;
+        }
+        // A move may be under way, or have failed.
+        for queue in self.further_queues_with(&registry, name, &elsewhere)? {
+            removed += self.session.for_queue(&queue).schedules().remove_stored(&[name], replicas)?;
         }
         if removed_here? + removed > 0 {
             return Ok(true);
@@ -92,26 +108,29 @@ impl ScheduleStore<'_> {
         registry: &Registry,
         name: &str,
     ) -> Result<Vec<(QueueStore, ScheduleRecord)>, Error> {
+        self.search_other_queues(registry, |other| Ok(other.find(name)?.filter(|found| !found.is_retired)))
+    }
+
+    /// What `search` finds in each other queue that this user may read.
+    pub(super) fn search_other_queues<T>(
+        &mut self,
+        registry: &Registry,
+        search: impl Fn(&mut ScheduleStore<'_>) -> Result<Option<T>, Error>,
+    ) -> Result<Vec<(QueueStore, T)>, Error> {
         let own = self.session.store;
         // No schedule can be in a queue whose name is invalid.
         let queues = registry.queues().flat_map(|queue| own.sibling(&queue));
 
         let mut found = Vec::new();
         for queue in queues.filter(|queue| queue.name != own.name) {
-            let result = self.session.for_queue(&queue).schedules().find(name);
+            let result = search(&mut self.session.for_queue(&queue).schedules());
             match result {
-                Ok(Some(schedule)) if !schedule.is_retired => found.push((queue, schedule)),
+                Ok(Some(item)) => found.push((queue, item)),
                 Err(error) if !is_denied(&error) => return Err(error),
                 _ => {}
             }
         }
         Ok(found)
-    }
-
-    /// Fails if this queue would refuse a schedule with this name.
-    fn check_settable(&mut self, name: &str) -> Result<(), Error> {
-        self.check_undeclared("set", name)?;
-        self.session.check_memory().map_err(|error| Error::call(format!("set the schedule {name:?}"), error))
     }
 
     /// Fails if a runner declares this name in this queue.

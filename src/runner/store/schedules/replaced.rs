@@ -17,7 +17,7 @@ pub(super) struct ReplacedSchedule {
     pub(super) timing: ScheduleTiming,
     pub(super) done_until: u64,
     pub(super) is_paused: bool,
-    /// It was taken out of another queue.
+    /// It was taken out of its queue.
     pub(super) was_moved: bool,
 }
 

@@ -1,8 +1,8 @@
 -- Adds or changes a stored schedule, and restores whatever it lacks.
 -- KEYS: stored schedules, their due times, their names, declared schedules.
 -- ARGV: name, timing, missed, message, its score if it restarts, channel, whether a WAIT follows (1 or 0), the time from which it
--- continues the schedule that it replaces (empty for now), whether that one was taken out of another queue (1 or 0).
--- Returns 'added' or 'kept', which says whether this queue had it; or nil if an instance declares this name.
+-- continues the schedule that it replaces (empty for now), whether that one was taken out of a queue (1 or 0), the caller's claim.
+-- Returns 'set'; 'unclaimed' if this queue has neither the schedule nor that claim; or nil if an instance declares this name.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/scores.lua"
@@ -10,23 +10,23 @@
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
 local name, timing, missed, message = unpack(ARGV, 1, 4)
 local first_due, channel, is_awaited = tonumber(ARGV[5]), ARGV[6], ARGV[7] == '1'
-local continues_from, was_moved = tonumber(ARGV[8]), ARGV[9] == '1'
+local continues_from, was_moved, own_claim = tonumber(ARGV[8]), ARGV[9] == '1', ARGV[10]
 
 local is_declared, is_marked = unpack(redis.call('HMGET', declared, 'declared:' .. name, 'stored'))
 if is_declared then return false end
 
 local now = server_millis()
-local old_timing, old_missed, old_message, done, version, is_paused = unpack(redis.call('HMGET', schedules,
-  'timing:' .. name, 'missed:' .. name, 'message:' .. name, 'done:' .. name, 'declared:' .. name, 'paused:' .. name))
+local old_timing, old_missed, old_message, done, version, is_paused, claim = unpack(redis.call('HMGET', schedules,
+  'timing:' .. name, 'missed:' .. name, 'message:' .. name, 'done:' .. name, 'declared:' .. name, 'paused:' .. name, 'claim:' .. name))
+if not old_timing and claim ~= own_claim then return 'unclaimed' end
 done, version = tonumber(done), tonumber(version)
 local old_score, is_listed = tonumber(redis.call('ZSCORE', due_index, name)), redis.call('ZSCORE', names, name)
 
 local score = old_score
 local restarts = timing ~= old_timing or not done
 local start = math.min(continues_from or now, now)
-if was_moved and start < (done or math.huge) and not redis.call('HGET', schedules, 'last:' .. name) then
-  -- Another client may have added it during the move, without knowing what was pending.
-  restarts, done, score = true, start, first_due
+if was_moved and not done then
+  done, score = start, first_due
 elseif restarts then
   -- What the leader has done stays done, unless the clock was set back.
   done, score = math.max(start, math.min(done or now, now)), first_due
@@ -37,10 +37,10 @@ end
 if is_paused then score = PAUSED_SCORE end
 
 local has_changed = restarts or missed ~= old_missed or message ~= old_message or not version
-if not has_changed and score == old_score and is_listed and is_marked then
+if not has_changed and score == old_score and is_listed and is_marked and not claim then
   -- WAIT covers an earlier attempt only if this connection has written since.
   if is_awaited then check_access(schedules, 'HDEL', 'HSET') end
-  return 'kept'
+  return 'set'
 end
 
 local earliest = read_score(redis.call('ZRANGE', due_index, 0, 0, 'WITHSCORES')[2] or 'inf')
@@ -50,6 +50,7 @@ redis.call('HSET', schedules, 'timing:' .. name, timing, 'missed:' .. name, miss
   'done:' .. name, digits(done), 'declared:' .. name, digits(math.max(now, (version or 0) + 1)))
 redis.call('ZADD', names, 0, name)
 redis.call('ZADD', due_index, digits(score), name)
+if claim then redis.call('HDEL', schedules, 'claim:' .. name, 'trace:' .. name) end
 -- The leader wakes for the earliest score anyway. If the user may not publish, it finds this one at its next poll.
 if score < earliest or not is_marked then redis.pcall('PUBLISH', channel, 'set') end
-return old_timing and 'kept' or 'added'
+return 'set'

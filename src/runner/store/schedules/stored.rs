@@ -2,6 +2,7 @@
 //!
 //! - Their hash has the fields of declared schedules, apart from `retired` and `revived`. `declared` is a version: the time
 //!   of the last change, and always larger than the one before.
+//! - During a [move](super::moves), a name also has the fields `claim` and `trace`.
 //! - Its field `leaders` has the tokens of the last leaders that ran them, which those of older releases do not.
 //! - `stored-due` scores each name by when the leader looks at it next. `done` alone decides what is due, so a score that is
 //!   too early only costs a look. `NEVER_DUE_SCORE` and `PAUSED_SCORE` come after all times.
@@ -41,11 +42,11 @@ pub(crate) struct StoredRange {
     pub(crate) leaders: Vec<String>,
 }
 
-/// Whether a queue had a schedule before it was set.
 #[derive(PartialEq)]
 pub(super) enum SetOutcome {
-    Added,
-    Kept,
+    Set,
+    /// Nothing was written, since another client has taken the schedule or cancelled the claim.
+    Unclaimed,
 }
 
 impl ScheduleStore<'_> {
@@ -86,14 +87,13 @@ impl ScheduleStore<'_> {
 
     /// Removes these stored schedules, and returns how many of them there were.
     pub(crate) fn remove_stored(&mut self, names: &[&str], replicas: u32) -> Result<usize, Error> {
-        names.chunks(SCHEDULES_PER_CALL).map(|part| Ok(self.send_removal(part, replicas)?.0)).sum()
+        names.chunks(SCHEDULES_PER_CALL).map(|part| Ok(self.send_removal(part, "", replicas)?.0)).sum()
     }
 
-    /// Removes a stored schedule that moves to another queue. Returns its last state, unless it was gone or unreadable.
-    pub(super) fn take_stored(&mut self, name: &str) -> Result<Option<ReplacedSchedule>, Error> {
+    /// Removes a stored schedule for the move with this claim. Returns the name's trace in this queue.
+    pub(super) fn take_stored(&mut self, name: &str, claim: &str) -> Result<Option<String>, Error> {
         // A wait that failed here would leave the schedule in neither queue.
-        let (_, state) = self.send_removal(&[name], 0)?;
-        Ok(parse_taken(state))
+        Ok(self.send_removal(&[name], claim, 0)?.1)
     }
 
     /// Gives later scores to stored schedules, by name, which [`read_stored_due`](Self::read_stored_due) has returned for `now`.
@@ -126,21 +126,18 @@ impl ScheduleStore<'_> {
         Ok(self.read_range(&self.session.keys.stored_names(), [&only, &only, "BYLEX"], 1)?.schedules.pop())
     }
 
-    /// Adds or changes a stored schedule in this queue. `moved` is what [`take_stored`](Self::take_stored) has returned in another.
+    /// Changes a stored schedule in this queue, or adds it if the queue still has this `claim`.
     pub(super) fn write_stored(
         &mut self,
         schedule: &DeclaredSchedule,
-        moved: Option<ReplacedSchedule>,
+        replaced: Option<ReplacedSchedule>,
+        claim: Option<&str>,
         replicas: u32,
     ) -> Result<SetOutcome, Error> {
         let DeclaredSchedule { name, timing, missed, message, .. } = schedule;
         let failed = |error| Error::call(format!("set the schedule {name:?}"), error);
         let new = ScheduleTiming::parse(timing).map_err(Error::options)?;
-        let was_moved = moved.is_some();
-        let replaced = match moved {
-            Some(moved) => Some(moved),
-            None => self.read_stored(name)?.as_ref().and_then(ReplacedSchedule::in_place),
-        };
+        let was_moved = replaced.as_ref().is_some_and(|old| old.was_moved);
 
         let now = self.session.server_millis().map_err(failed)?;
         let continues_from = replaced.as_ref().map(|old| old.continues_from(&new, now));
@@ -152,24 +149,30 @@ impl ScheduleStore<'_> {
         eval.arg(first_due.unwrap_or(NEVER_DUE_SCORE)).arg(self.session.keys.schedules_channel());
         eval.arg(replicas > 0);
         eval.arg(continues_from.map(|time| time.to_string()).unwrap_or_default()).arg(was_moved);
+        eval.arg(claim.unwrap_or_default());
         let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).map_err(failed)?;
-        let outcome = match text(&reply) {
-            Some("added") => SetOutcome::Added,
-            Some("kept") => SetOutcome::Kept,
+        match text(&reply) {
+            Some("set") => {}
+            Some("unclaimed") => return Ok(SetOutcome::Unclaimed),
             _ => return Err(name_is_declared("set", name, self.session.store)),
-        };
+        }
 
         if let Some(old) = replaced.filter(|old| was_moved || old.timing.text != new.text) {
             old.log_losses(self.session.store, name, &new, now);
         }
-        Ok(outcome)
+        Ok(SetOutcome::Set)
     }
 
-    /// Returns how many of these schedules there were, and the state of the first.
-    fn send_removal(&mut self, names: &[&str], replicas: u32) -> Result<(usize, Value), Error> {
+    /// Returns how many of these schedules there were, and the trace of a move. Only a move has a `claim`.
+    fn send_removal(
+        &mut self,
+        names: &[&str],
+        claim: &str,
+        replicas: u32,
+    ) -> Result<(usize, Option<String>), Error> {
         let keys = self.stored_keys();
         let mut eval = REMOVE_STORED.eval(&keys.each_ref().map(String::as_str));
-        eval.arg(replicas > 0).arg(names);
+        eval.arg(replicas > 0).arg(claim).arg(names);
         let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).and_then(decode);
         reply.map_err(|error| Error::call(format!("remove a schedule from {:?}", keys[0]), error))
     }
@@ -199,16 +202,6 @@ pub(super) fn name_is_declared(verb: &str, name: &str, queue: &QueueStore) -> Er
          the name is free once the group runs without that periodic()",
         queue.name
     ))
-}
-
-fn parse_taken(state: Value) -> Option<ReplacedSchedule> {
-    let [timing, done, paused] = array(state)?;
-    Some(ReplacedSchedule {
-        timing: ScheduleTiming::parse(text(&timing)?).ok()?,
-        done_until: unsigned(&done)?,
-        is_paused: paused != Value::Nil,
-        was_moved: true,
-    })
 }
 
 fn parse_range(reply: Value) -> Option<StoredRange> {

@@ -88,9 +88,13 @@ fn info(client: &Client, name: &str) -> ScheduleInfo {
     client.schedule(name).expect("an answer").expect("it exists")
 }
 
+fn unix_ms(time: SystemTime) -> String {
+    time.duration_since(UNIX_EPOCH).expect("after 1970").as_millis().to_string()
+}
+
 /// Makes a schedule done up to this time, and has the leader look at it then.
 fn set_done(fixture: &QueueFixture, name: &str, time: SystemTime) {
-    let ms = time.duration_since(UNIX_EPOCH).expect("after 1970").as_millis().to_string();
+    let ms = unix_ms(time);
     fixture.server.command(&["HSET", &key(fixture, "stored-schedules"), &format!("done:{name}"), &ms]);
     fixture.server.command(&["ZADD", &key(fixture, "stored-due"), &ms, name]);
 }

@@ -1,6 +1,7 @@
 //! A new timing or queue neither drops nor repeats an occurrence that has only raced with the leader.
 
 use std::sync::Barrier;
+use std::sync::atomic::AtomicUsize;
 use std::thread;
 
 use super::*;
@@ -75,6 +76,106 @@ fn old_and_new_instances_that_set_it_at_once_leave_one_schedule_with_its_occurre
         let found = [queues[0].schedules()?, queues[1].schedules()?].concat();
         assert_eq!(Vec::from_iter(found.iter().map(|it| it.next)), [Some(due)], "round {round}");
         client.remove_schedule(name)?;
+    }
+    Ok(())
+}
+
+/// Sets a schedule in the queue `reports`. `interfere` gets each command from number `first` on, and whether it is that one.
+/// Returns `None` if the call had fewer commands, and otherwise whether it succeeded.
+fn move_with(
+    server: &Server,
+    schedule: Schedule,
+    first: usize,
+    interfere: impl Fn(&mut Vec<Vec<u8>>, bool) + Send + Sync + 'static,
+) -> Option<bool> {
+    let sent = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&sent);
+    let proxy = command_proxy::start(server, move |command| {
+        if command.iter().any(|word| word.starts_with(b"shop:")) {
+            let number = counter.fetch_add(1, Ordering::SeqCst);
+            if number >= first {
+                interfere(command, number == first);
+            }
+        }
+    });
+    let client = Client::builder(proxy.url(), "shop").call_limit(CAP).connect().expect("a client");
+    let result = client.set_schedule(note().queue("reports"), "", schedule);
+    (sent.load(Ordering::SeqCst) > first).then_some(result.is_ok())
+}
+
+/// The schedules of both queues.
+fn copies(client: &Client) -> Vec<ScheduleInfo> {
+    let list = |queue| client.for_queue(queue).and_then(|it| it.schedules()).expect("an answer");
+    ["queue", "reports"].map(list).concat()
+}
+
+fn wait_for_dispatch(client: &Client, until: SystemTime) {
+    wait_until(|| copies(client).iter().all(|copy| copy.next > Some(until)));
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_occurrence_runs_once_wherever_another_client_interrupts_a_move() -> TaskResult {
+    let server = Server::start();
+    let (runner, runs) = Runs::start(TaskRunner::builder(server.url(), "shop").add_queue("reports"), note());
+    let client = runner.client();
+    for step in 0.. {
+        client.set_schedule(note(), "", often("ada"))?;
+        let mut seen = runs.until("");
+
+        let rival = client.clone();
+        let outcome = move_with(&server, often("ada"), step, move |_, is_first| {
+            if is_first {
+                rival.set_schedule(note(), "", often("ada")).expect("it is set");
+                wait_for_dispatch(&rival, SystemTime::now() + TICK);
+            }
+            wait_for_dispatch(&rival, SystemTime::now());
+        });
+        assert_ne!(outcome, Some(false), "step {step}");
+        assert_eq!(copies(client).len(), 1, "step {step}");
+        wait_for_dispatch(client, SystemTime::now() + TICK);
+        client.remove_schedule("ada")?;
+
+        seen.extend(runs.drain(client));
+        seen.extend(runs.drain(&client.for_queue("reports")?));
+        let mut dues = Vec::from_iter(seen.iter().map(|(_, due)| due.expect("it was due")));
+        dues.sort();
+        assert!(dues.windows(2).all(|pair| pair[0] + TICK == pair[1]), "step {step}: {dues:?}");
+        if outcome.is_none() {
+            assert!(step > 0, "the proxy has seen no command");
+            break;
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_move_that_fails_at_any_step_can_be_repeated_undone_or_removed() -> TaskResult {
+    let server = Server::start();
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
+    for next_queue in [Some("reports"), Some("queue"), None] {
+        for step in 0.. {
+            let due = ago(1);
+            let schedule = at(due, 24, "ada");
+            client.set_schedule(note(), "", schedule.clone())?;
+            server.command(&["HSET", "shop:queue:stored-schedules:shop", "done:ada", &unix_ms(due - HOUR)]);
+
+            // Redis refuses a command without its arguments.
+            let outcome = move_with(&server, schedule.clone(), step, |command, _| command.truncate(1));
+            if outcome.is_none() {
+                assert_eq!(server.command(&["KEYS", "shop:queue:stored-*"]).list(), []);
+            }
+            if let Some(queue) = next_queue {
+                client.set_schedule(note().queue(queue), "", schedule)?;
+                let pending = Vec::from_iter(copies(&client).iter().map(|copy| copy.next));
+                assert_eq!(pending, [Some(due)], "step {step}, then {queue}");
+            }
+            client.remove_schedule("ada")?;
+            assert_eq!(server.command(&["KEYS", "*stored*"]).list(), [], "step {step}");
+            if outcome.is_none() {
+                break;
+            }
+        }
     }
     Ok(())
 }
