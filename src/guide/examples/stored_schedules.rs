@@ -7,7 +7,7 @@ use std::error::Error;
 use std::sync::mpsc;
 use std::time::Duration;
 
-use taskrunner::runner::{Context, Schedule, Task, TaskResult, TaskRunner};
+use taskrunner::runner::{Client, Context, Schedule, Task, TaskResult, TaskRunner};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -15,31 +15,37 @@ fn report_task() -> Task<String> {
     Task::new("report").unique_by(60 * MINUTE, String::clone) // One lock for each customer.
 }
 
-fn sync(context: &Context, (): ()) -> TaskResult {
-    // List first, so that a customer who signs up during the sync keeps their schedule.
-    let client = context.client();
-    let mut unwanted = HashSet::new();
+fn stored_reports(client: &Client) -> Result<HashSet<String>, taskrunner::runner::Error> {
+    let mut names = HashSet::new();
     for queue in client.inspector().queue_names()? {
         for schedule in client.for_queue(&queue)?.schedules()? {
             if schedule.stored && schedule.task == "report" && schedule.name.starts_with("report:") {
-                unwanted.insert(schedule.name);
+                names.insert(schedule.name);
             }
         }
     }
+    Ok(names)
+}
+
+fn sync(context: &Context, (): ()) -> TaskResult {
+    // List first, so that a customer who signs up during the sync keeps their schedule.
+    let client = context.client();
+    let stored = stored_reports(client);
 
     // Read these from your database, and return its error if that fails.
     let customers = [("acme", "Europe/London"), ("globex", "America/New_York")];
 
+    let mut wanted = HashSet::new();
     let mut result = Ok(());
     for (customer, zone) in customers {
         let name = format!("report:{customer}");
         let morning = Schedule::cron("0 8 * * *", zone).name(&name);
         // One customer's invalid zone must not stop the others.
         result = result.and(client.set_schedule(report_task(), customer, morning));
-        unwanted.remove(&name);
+        wanted.insert(name);
     }
-    for name in unwanted {
-        client.remove_schedule(&name)?;
+    for name in stored?.difference(&wanted) {
+        client.remove_schedule(name)?;
     }
     Ok(result?)
 }

@@ -38,6 +38,20 @@ fn the_guides_program_prunes_every_queue_and_restores_its_schedules_after_an_emp
 }
 
 #[test]
+fn the_guides_program_sets_its_schedules_although_it_cannot_list_a_queue() -> TaskResult {
+    let server = Server::start();
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
+    client.set_schedule(note().queue("denied"), "", rarely("unrelated"))?;
+    set_user(&server, "tasks", &Vec::from_iter(RELEASED_ACL.split_whitespace()));
+
+    let _program = examples::start("stored_schedules", &server.url().replace("://", "://tasks:tasks@"));
+    wait_until(|| client.run_schedule("sync-reports").is_ok());
+    wait_until(|| client.stats().is_ok_and(|stats| stats.dead_letters > 0));
+    assert!(info(&client, "report:acme").stored && info(&client, "report:globex").stored);
+    Ok(())
+}
+
+#[test]
 fn schedules_that_share_a_unique_lock_get_one_warning() {
     in_own_process(|| {
         let warnings = warnings();
