@@ -78,8 +78,8 @@ impl WatchedQueue {
         let queue = &self.store.name;
         if probe.shows_loss_since(&self.last) {
             log::warn!(
-                "group {group:?}: the stored schedules of queue {queue:?} are gone, and Redis seems to have lost its data; \
-                 set them again, and turn on persistence"
+                "group {group:?}: the stored schedules of queue {queue:?} are gone; unless they were removed or moved, \
+                 Redis has lost its data, so set them again, and turn on persistence"
             );
         } else if let (Some(key), None) = (&probe.damaged_key, &self.last.damaged_key) {
             log::warn!(

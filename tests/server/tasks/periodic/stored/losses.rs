@@ -12,10 +12,10 @@ fn lead(server: &Server, group: &str) -> TaskRunner {
 
 #[test]
 #[ignore = "slow"]
-fn each_loss_is_logged_once_and_a_removal_is_not() {
+fn each_lost_key_is_logged_once_and_a_removal_is_not() {
     in_own_process(|| {
         let warnings = warnings();
-        let [server, flushed, mut restarted] = [(); 3].map(|()| Server::start());
+        let server = Server::start();
         let removed = lead(&server, "removed");
         removed.client().remove_schedule("ada").expect("an answer");
 
@@ -27,18 +27,30 @@ fn each_loss_is_logged_once_and_a_removal_is_not() {
             assert_eq!(server.command(&["DEL", &key]).int(), 1);
             expected.push(format!("are damaged: {key:?}"));
         }
-        for (server, group) in [(&flushed, "flushed"), (&restarted, "restarted")] {
-            runners.push(lead(server, group));
-            expected.push(format!("{group:?}: the stored schedules of queue \"queue\" are gone"));
-        }
-        flushed.command(&["FLUSHALL"]);
-        restarted.restart();
 
         for text in &expected {
             wait_until(|| !warnings.with(text).is_empty());
         }
         assert_eq!(warnings.with("the stored schedules of queue").len(), expected.len());
         assert_eq!(warnings.with("time zone"), [""; 0]);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_flush_and_an_empty_restart_are_logged_once() {
+    in_own_process(|| {
+        let warnings = warnings();
+        let [flushed, mut restarted] = [(); 2].map(|()| Server::start());
+        let _runners = [lead(&flushed, "flushed"), lead(&restarted, "restarted")];
+        flushed.command(&["FLUSHALL"]);
+        restarted.restart();
+
+        for group in ["restarted", "flushed"] {
+            let text = format!("{group:?}: the stored schedules of queue \"queue\" are gone");
+            wait_until(|| !warnings.with(&text).is_empty());
+        }
+        assert_eq!(warnings.with("the stored schedules of queue").len(), 2);
     });
 }
 
