@@ -1,6 +1,6 @@
 //! A result that misses its term is one true row.
 
-use taskrunner::election::RunOutcome::{Failed, Succeeded};
+use taskrunner::election::RunOutcome::{Abandoned, Failed, Succeeded};
 
 use super::*;
 
@@ -105,6 +105,28 @@ fn a_result_that_later_runs_have_replaced_does_not_return_after_a_data_loss() {
     run_once_more(&job);
     assert_eq!(job.wait_for_runs(&[Succeeded])[0].due, None);
     assert_eq!(job.fleet.read("notified"), "");
+}
+
+#[test]
+#[ignore = "slow"]
+fn if_another_machine_leads_next_the_advice_points_to_the_log_that_has_the_result() {
+    let job = JobFixture::new(Mode::Run, "", &format!("echo ran >> out; {WAIT_FOR_GO}"));
+    let first = job.lead(&["--ttl", "5s"]);
+    job.control("run");
+    refuse_result(&job, &first);
+    first.prints("the requested run has ended (");
+    first.signal(Signal::STOP);
+    job.fleet.server.command(&["ACL", "SETUSER", "default", "+hset"]);
+
+    let _second = job.start("second", &[]);
+    job.fleet.wait_for_leader(job.group, "second");
+    first.signal(Signal::CONT);
+    job.wait_for_runs(&[Abandoned]);
+
+    let problems = job.fleet.exits(&["problems", "--format", "json"], 3);
+    let advice = "That instance's log says if the run ended while Redis was away. If it did not,";
+    assert_has(&problems, &["on first", advice, "taskrunner history"]);
+    assert_eq!(job.fleet.read("out"), "ran\n");
 }
 
 /// Lets the first run end while Redis refuses its result, and waits for the end of its term.

@@ -318,6 +318,30 @@ fn a_name_in_a_nested_object_does_not_hide_a_dead_letter() {
     assert!(shop.command_for_letters_of("sync").contains("--task sync"));
 }
 
+fn shop_with_dead_mails(errors: &[&str]) -> Shop {
+    let shop = Shop::new();
+    let _runner = shop.instance().task("mail", succeed).start().expect("it starts");
+    // They are a millisecond apart, so an age would be wrong by the time it is pasted.
+    let first_ms = (UNIX_EPOCH.elapsed().expect("a time") - MINUTE).as_millis();
+    let mut admin = shop.server.admin();
+    for (ms, error) in (first_ms..).zip(errors) {
+        let id = format!("{ms}-0");
+        let fields = ["payload", MAIL, "id", &id, "attempts", "1", "group", "shop", "error", error];
+        admin.command(&[&["XADD", "shop:queue:dead", &id], &fields[..]].concat()).text();
+    }
+    shop
+}
+
+#[test]
+fn the_printed_requeues_alone_reach_an_outage_that_another_error_has_followed() {
+    let shop = shop_with_dead_mails(&[&["HTTP 503"; 200][..], &["no such address"]].concat());
+    for (error, count) in [("no such address", 1), ("HTTP 503", 200)] {
+        let problem = shop.reports("dead_letters", &[error]);
+        let (_, out, err) = shop.shell(problem["command"].as_str().expect("a command"));
+        assert!(out.contains(&format!("requeued {count} ")), "{problem}: {out}{err}");
+    }
+}
+
 #[test]
 fn a_printed_requeue_finds_its_letters_later_and_the_text_offers_those_of_earlier_causes() {
     let (bad, down, slow) = (["no such address"], ["HTTP 503"; 200], ["timeout"]);
@@ -327,16 +351,7 @@ fn a_printed_requeue_finds_its_letters_later_and_the_text_offers_those_of_earlie
         ([&down[..], &bad].concat(), 1),
         ([&bad[..], &slow, &down, &slow].concat(), 202),
     ] {
-        let shop = Shop::new();
-        let _runner = shop.instance().task("mail", succeed).start().expect("it starts");
-        // They are a millisecond apart, so an age would be wrong by the time it is pasted.
-        let first_ms = (UNIX_EPOCH.elapsed().expect("a time") - MINUTE).as_millis();
-        let mut admin = shop.server.admin();
-        for (ms, error) in (first_ms..).zip(&errors) {
-            let id = format!("{ms}-0");
-            let fields = ["payload", MAIL, "id", &id, "attempts", "1", "group", "shop", "error", error];
-            admin.command(&[&["XADD", "shop:queue:dead", &id], &fields[..]].concat()).text();
-        }
+        let shop = shop_with_dead_mails(&errors);
         let requeues = |command: &str, count: usize| {
             let (_, out, err) = shop.shell(command);
             assert!(out.contains(&format!("requeued {count} ")), "{command}: {out}{err}");
