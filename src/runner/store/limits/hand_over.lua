@@ -29,7 +29,7 @@ local function hand_over(limits, names, entries, ids, others)
   end
 
   local waiting = redis.call('HMGET', queue.tasks, unpack(firsts))
-  local lanes, removed, emptied, count, bytes_left = {}, {}, {}, 0, 1048576
+  local lanes, removed, count, bytes_left = {}, {}, 0, 1048576
   for i = 1, #names do
     local _, _, _, _, _, second, fields, _, other_lane = decode(waiting[i] or '')
     if fields and not other_lane and bytes_left > 0 then
@@ -40,7 +40,7 @@ local function hand_over(limits, names, entries, ids, others)
       limit, count, removed[#removed + 1] = limits_of[i], count + 1, ids[i]
       append_admitted(queue, entry, first, fields, entry .. '\n' .. limit.numbers .. ' ' .. name .. '\n')
       lanes[2 * count - 1], lanes[2 * count] = name, entry .. ' ' .. (second or '') .. ' ' .. first .. rests[i]
-      if not second then emptied[#emptied + 1] = name end
+      if not second then limits.listed[name] = false end
       limit.waiting, limit.users = limit.waiting - 1, limit.users - 1
     else
       others[#others + 1] = ids[i]
@@ -48,6 +48,5 @@ local function hand_over(limits, names, entries, ids, others)
   end
   call_in_parts('HSET', queue.lanes, lanes)
   call_in_parts('HDEL', queue.tasks, removed)
-  call_in_parts('ZREM', queue.held, emptied)
   limits.has_changed = count > 0
 end

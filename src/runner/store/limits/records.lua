@@ -34,8 +34,10 @@ local function limit_records(keys)
   local now, limits, lanes, tasks, large_fields = server_micros(), {}, {}, {}, {}
   -- `checks` has the new time of each check that changes, or false to remove it.
   local checks, first_check = {}, to_score(now + FIRST_CHECK)
+  -- The same for `held`: '0' for each lane that gets a line, and false for each whose line ends.
+  local listed = {}
   local self = {keys = keys, now = now, lanes = lanes, lanes_at = {{}, {}, {}, {}}, tasks = tasks, checks = checks,
-    first_check = first_check, peeks = 0}
+    listed = listed, first_check = first_check, peeks = 0}
 
   function self.limit(name)
     if limits[name] then return limits[name] end
@@ -161,7 +163,6 @@ local function limit_records(keys)
     call_in_parts('HSET', keys.tasks, kept_tasks)
     call_in_parts('HDEL', keys.tasks, removed_tasks)
     call_in_parts('HDEL', keys.tasks, removed_fields)
-    local listed = {}
     save(keys.lanes, lanes, function(lane)
       if lane.was_listed ~= (lane.first and true or false) then listed[lane.name] = not lane.was_listed and '0' end
       local has_tasks = lane.admitted > 0 or lane.first

@@ -1,4 +1,5 @@
 --#include "../../../lua/time.lua"
+--#include "../includes/lists.lua"
 --#include "enqueue.lua"
 --#include "lifetimes.lua"
 --#include "records.lua"
@@ -6,7 +7,7 @@
 -- A batch is counted in the queue of its final task. `members` is the number that its dispatcher has added, and is set
 -- by sealing. `added` counts their follow-ups.
 local function open_batches(queue, records, outbox)
-  local batches = {}
+  local batches, unmarked = {}, {}
 
   function batches.load(id)
     local json = records.get('batch:' .. id)
@@ -46,7 +47,7 @@ local function open_batches(queue, records, outbox)
       batch.final_task_id = enqueue(queue, task)
       save_enqueued(queue)
     end
-    if unmarks then redis.call('ZREM', queue.cancelled, id) end
+    if unmarks then batches.unmark(id) end
     for _, other in ipairs(other_queues) do outbox.add('unmark', other, id) end
     records.delete(final)
     records.put(name, DAY, cjson.encode(batch))
@@ -77,5 +78,10 @@ local function open_batches(queue, records, outbox)
     redis.pcall('PEXPIRE', queue.cancelled, CANCELLATION_LASTS)
     redis.pcall('PUBLISH', channel, id)
   end
+
+  -- It takes effect in `commit`, since a migrating slot refuses the set once it is empty.
+  function batches.unmark(id) unmarked[#unmarked + 1] = id end
+
+  function batches.commit() call_in_parts('ZREM', queue.cancelled, unmarked) end
   return batches
 end

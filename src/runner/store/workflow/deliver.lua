@@ -63,7 +63,7 @@ for i, message in ipairs(messages) do
     elseif kind == 'mark' then
       batches.mark_cancelled(body, channel)
     elseif kind == 'unmark' then
-      if extra then endings.add(extra) else redis.call('ZREM', queue.cancelled, body) end
+      if extra then endings.add(extra) else batches.unmark(body) end
     else
       local lock = locks[i] or ''
       if lock ~= '' and lock ~= 'duplicate' then body[2] = with_lock(body[2], lock) end

@@ -87,6 +87,7 @@ local function open_workflow(queue)
       local is_swept = workflow.swept[id]
       if not batches.count(id, counts, is_swept and '') then outbox.add('count', id, counts, id, nil, is_swept, reserved and reserved[id]) end
     end
+    batches.commit()
     for _, message in ipairs(workflow.elsewhere) do outbox.add(unpack(message)) end
     if workflow.results[1] then records.put_all(workflow.expiries, workflow.results) end
     for i = 1, #workflow.results, 2 do records.announce(workflow.results[i]) end
