@@ -3,6 +3,7 @@
 use redis::Value;
 
 use super::digests::refuses_digest;
+use super::size_limit;
 use crate::redis::endpoint::cluster::Redirect;
 use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, ErrorClass, Outcome};
@@ -94,6 +95,14 @@ pub(super) fn is_refused_digest(result: &RawReply) -> bool {
 pub(super) fn is_wrong_node(result: &RawReply) -> bool {
     let Ok(Value::ServerError(error)) = result else { return false };
     classify(error, &[]).0 == ErrorClass::WrongNode && !may_follow_a_write(error)
+}
+
+/// Whether Redis closes the connection after this reply: the request was too large, or a failover has ended its wait.
+pub(super) fn precedes_close(result: &RawReply) -> bool {
+    let Ok(Value::ServerError(error)) = result else { return false };
+    let is_demoted =
+        error.code() == "UNBLOCKED" && error.details().is_some_and(|text| text.starts_with("force unblock"));
+    is_demoted || size_limit::is_refusal(error)
 }
 
 pub(super) fn is_logged_out(result: &RawReply) -> bool {

@@ -7,7 +7,7 @@ use redis::Value;
 
 use super::attempt::{
     Attempt, RawReply, Reply, Route, is_denied, is_denied_unexecuted, is_logged_out, is_refused,
-    is_wrong_node,
+    is_wrong_node, precedes_close,
 };
 use super::changes::ChangeGuard;
 use super::request::Pipeline;
@@ -290,8 +290,7 @@ impl Connection {
 
     /// Whether these replies show that the server is closing the connection, wants a login, or is the wrong one.
     fn needs_new_connection(&self, results: &[RawReply]) -> bool {
-        let is_closing =
-            matches!(results.last(), Some(Ok(Value::ServerError(error))) if size_limit::is_refusal(error));
+        let is_closing = results.last().is_some_and(precedes_close);
         // Without a cluster, connecting again may find the right server: by another address, or by its role.
         let is_cluster = self.connector.endpoint.is_cluster();
         is_closing || results.iter().any(is_logged_out) || (!is_cluster && results.iter().any(is_wrong_node))

@@ -109,6 +109,7 @@ impl<'a> Case<'a> {
                     continue;
                 }
                 "junk" => "junk".to_owned(),
+                "demoted" => "-UNBLOCKED force unblock from blocking operation".to_owned(),
                 "denied" => "-ERR ACL failure in script".to_owned(),
                 "nodigest" => "-NOPERM no permissions to run the 'evalsha' command".to_owned(),
                 code @ ("MOVED" | "ASK") => format!("-{code} {SLOT} {}", self.address(1 - node)),
