@@ -14,6 +14,7 @@
 mod faults;
 mod instance;
 mod judge;
+mod maintenance;
 mod network;
 mod record;
 mod recovery;
@@ -25,15 +26,16 @@ mod setup;
 use std::env;
 use std::fmt::Debug;
 use std::fs;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Duration;
 
 use harness::rounds;
 
+use self::instance::Workload;
 use self::judge::Judge;
 use self::record::Reader;
-use self::servers::Topology;
+use self::servers::{Servers, Topology};
 use self::setup::Setup;
 
 const MS: Duration = Duration::from_millis(1);
@@ -57,18 +59,14 @@ fn the_promises_hold_on_a_cluster() {
 fn run(topology: Topology) {
     let seed: u64 = variable("CHAOS_SEED").unwrap_or_else(|| rounds(rand::random(), 1));
     let seconds: u32 = variable("CHAOS_SECONDS").unwrap_or_else(|| rounds(300, 20));
-    let kept: Option<PathBuf> = variable("CHAOS_DIR");
-    let parent = kept.clone().unwrap_or_else(env::temp_dir);
-    fs::create_dir_all(&parent).expect("CHAOS_DIR can be created");
-    // It is removed only at the end, so that it is still there after a panic.
-    let dir = tempfile::Builder::new().prefix(&format!("chaos-{topology:?}-{seed}-")).tempdir_in(parent);
-    let dir = dir.expect("a directory for the history").keep();
+    let dir = create_history(&format!("chaos-{topology:?}-{seed}-"));
     let run =
         format!("{topology:?}, CHAOS_SEED={seed} CHAOS_SECONDS={seconds}, history in {}", dir.display());
     eprintln!("{run}");
 
-    let (setup, mut history, mut judge) =
-        (Setup::start(topology, &dir), Reader::new(&dir), Judge::new(topology));
+    let setup = Setup::start(Workload::Faulty, &dir, |recorder| Servers::start(topology, recorder, &dir));
+    let mut history = Reader::new(&dir);
+    let mut judge = Judge::new(topology);
     recovery::wait_for_jobs(&setup, &mut history);
     for (number, round) in schedule::draw(topology, seed, seconds * SECOND).iter().enumerate() {
         faults::run(&setup, round);
@@ -80,8 +78,20 @@ fn run(topology: Topology) {
     assert!(seconds < 300 || judge.has_evidence(), "{run}: too little has happened:\n{}", judge.figures);
 
     eprintln!("{topology:?}, CHAOS_SEED={seed}: no promise was broken\n{}", judge.figures);
-    if kept.is_none() {
-        fs::remove_dir_all(&dir).expect("the history can be removed");
+    remove_history(&dir);
+}
+
+/// Creates the directory for a run's history. It is still there after a panic.
+fn create_history(prefix: &str) -> PathBuf {
+    let parent = variable("CHAOS_DIR").unwrap_or_else(env::temp_dir);
+    fs::create_dir_all(&parent).expect("CHAOS_DIR can be created");
+    tempfile::Builder::new().prefix(prefix).tempdir_in(parent).expect("a directory for the history").keep()
+}
+
+/// Removes the history of a run that has passed, unless `CHAOS_DIR` asks to keep it.
+fn remove_history(dir: &Path) {
+    if variable::<PathBuf>("CHAOS_DIR").is_none() {
+        fs::remove_dir_all(dir).expect("the history can be removed");
     }
 }
 

@@ -88,6 +88,15 @@ pub(super) enum Event {
     Succeeded {
         task: Payload,
     },
+    /// The handler is about to fail on purpose.
+    Failed {
+        task: Payload,
+    },
+    /// The task of a schedule runs for this due time.
+    Occurred {
+        schedule: String,
+        due: u64,
+    },
     Result {
         task: Payload,
         value: Result<Payload, String>,
@@ -201,6 +210,8 @@ pub(super) enum Kind {
     /// Runs for longer than the reclaim delay.
     Long,
     Delayed,
+    /// Is delayed a little, and returns at once.
+    Brief,
     /// Is sent twice with one idempotency key.
     Idempotent,
     /// Returns its payload as its result.

@@ -17,7 +17,7 @@ use super::instance::{GROUP, Health, JOBS, Job, Order, PRODUCERS, QUEUES};
 use super::network::INSTANCES;
 use super::record::{Event, Line, Reader};
 use super::schedule::Round;
-use super::setup::Setup;
+use super::setup::{Deployment, Setup};
 use super::{MS, SECOND};
 
 /// Replaces the minute for which `problems` waits before it reports stuck work, or trusts work that had failed.
@@ -29,7 +29,11 @@ pub(super) fn run(setup: &Setup, round: &Round, history: &mut Reader) {
     setup.recorder.add(Event::Calm);
     wait_for_jobs(setup, history);
     break_a_leader(setup, round.seed, history);
+    wait_for_rest(setup, history);
+}
 
+/// Waits until the producers have paused, the queues are empty and all instances agree. Then it records the problems.
+pub(super) fn wait_for_rest(setup: &Setup<impl Deployment>, history: &mut Reader) {
     let monitor = Monitor::new(RedisStore::open(&setup.servers.url()).expect("a valid URL"));
     let paused = |lines: &[Line]| lines.iter().filter(|line| line.event == Event::Paused).count();
     expect(setup, "the producers do not pause", || paused(history.lines()) == INSTANCES * PRODUCERS);
@@ -50,7 +54,7 @@ pub(super) fn run(setup: &Setup, round: &Round, history: &mut Reader) {
 }
 
 /// Waits until every job has done some new work.
-pub(super) fn wait_for_jobs(setup: &Setup, history: &mut Reader) {
+pub(super) fn wait_for_jobs(setup: &Setup<impl Deployment>, history: &mut Reader) {
     let since = now_us();
     expect(setup, "a job does not run", || {
         let working = BTreeSet::from_iter(workers(history.lines(), since).map(|(job, _)| job));
@@ -59,7 +63,7 @@ pub(super) fn wait_for_jobs(setup: &Setup, history: &mut Reader) {
 }
 
 /// Waits until all instances name the same leaders.
-fn wait_for_agreement(setup: &Setup, history: &mut Reader) {
+fn wait_for_agreement(setup: &Setup<impl Deployment>, history: &mut Reader) {
     let since = now_us();
     expect(setup, "the instances disagree on the leaders", || {
         let views = BTreeMap::from_iter(history.lines().iter().filter_map(|line| match &line.event {
@@ -120,7 +124,7 @@ fn work_left(monitor: &Monitor, cancels: bool) -> Result<Vec<String>, Box<dyn Er
     Ok(left)
 }
 
-fn record_problems(setup: &Setup, monitor: &Monitor) {
+fn record_problems(setup: &Setup<impl Deployment>, monitor: &Monitor) {
     let (mut found, mut since) = (Ok(Vec::new()), 0);
     wait(setup, || {
         since = now_us();
@@ -142,14 +146,14 @@ fn record_problems(setup: &Setup, monitor: &Monitor) {
     }
 }
 
-fn expect(setup: &Setup, otherwise: &str, holds: impl FnMut() -> bool) {
+fn expect(setup: &Setup<impl Deployment>, otherwise: &str, holds: impl FnMut() -> bool) {
     if !wait(setup, holds) {
         setup.recorder.add(Event::Trouble(otherwise.to_owned()));
     }
 }
 
 /// Waits for a condition, for longer than any bound of the judge. Records when the machine stalls meanwhile.
-fn wait(setup: &Setup, mut holds: impl FnMut() -> bool) -> bool {
+fn wait(setup: &Setup<impl Deployment>, mut holds: impl FnMut() -> bool) -> bool {
     let began = Instant::now();
     while began.elapsed() < 2 * CAP {
         if holds() {

@@ -1,5 +1,6 @@
 //! The set-up of a run: its servers, and the processes of its instances.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, PipeWriter, Write};
 use std::path::{Path, PathBuf};
@@ -10,15 +11,27 @@ use harness::Process;
 use harness::fleet::child_command;
 use rustix::process::{self, Rlimit, getrlimit, setrlimit};
 
-use super::instance::{Order, Settings};
+use super::instance::{Order, Settings, Workload};
 use super::network::INSTANCES;
 use super::record::{Event, Recorder};
 use super::resource::Resource;
-use super::servers::{Servers, Topology};
+use super::servers::Servers;
 
-pub(super) struct Setup {
+/// What an instance must know about the servers.
+pub(super) trait Deployment {
+    fn url(&self) -> String;
+
+    /// How many replicas each primary has.
+    fn replicas(&self) -> u32;
+
+    /// For each port that a server announces with a host name, the one that this machine must use.
+    fn routes(&self, machine: usize) -> BTreeMap<u16, u16>;
+}
+
+pub(super) struct Setup<S = Servers> {
     machines: [Machine; INSTANCES],
-    pub(super) servers: Servers,
+    pub(super) servers: S,
+    workload: Workload,
     resource: Resource,
     pub(super) recorder: Recorder,
     /// The number of deploys so far.
@@ -36,14 +49,14 @@ struct Machine {
 }
 
 /// The process of one instance, which no other fault can touch meanwhile.
-pub(super) struct Claim<'a> {
-    setup: &'a Setup,
+pub(super) struct Claim<'a, S> {
+    setup: &'a Setup<S>,
     machine: usize,
     process: MutexGuard<'a, Option<Process>>,
 }
 
-impl Setup {
-    pub(super) fn start(topology: Topology, dir: &Path) -> Self {
+impl<S: Deployment> Setup<S> {
+    pub(super) fn start(workload: Workload, dir: &Path, start_servers: impl FnOnce(&Recorder) -> S) -> Self {
         // The proxies have two descriptors for each connection.
         let limit = getrlimit(process::Resource::Nofile);
         setrlimit(process::Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
@@ -51,7 +64,8 @@ impl Setup {
         let recorder = Recorder::new(dir, "test");
         let setup = Self {
             machines: Default::default(),
-            servers: Servers::start(topology, &recorder, dir),
+            servers: start_servers(&recorder),
+            workload,
             resource: Resource::start(),
             recorder,
             version: AtomicU32::new(0),
@@ -63,7 +77,7 @@ impl Setup {
     }
 
     /// The machine's instance, unless another fault has it. Records it if that has exited by itself.
-    pub(super) fn claim(&self, machine: usize) -> Option<Claim<'_>> {
+    pub(super) fn claim(&self, machine: usize) -> Option<Claim<'_, S>> {
         let mut claim =
             Claim { setup: self, machine, process: self.machines[machine].process.try_lock().ok()? };
         if let Some(status) = claim.process.as_mut().and_then(Process::try_wait) {
@@ -81,7 +95,7 @@ impl Setup {
     }
 }
 
-impl Claim<'_> {
+impl<S: Deployment> Claim<'_, S> {
     pub(super) fn process(&mut self) -> &mut Process {
         self.process.as_mut().expect("it has been started")
     }
@@ -93,8 +107,9 @@ impl Claim<'_> {
             machine,
             version: setup.version.load(Ordering::Relaxed),
             url: setup.servers.url(),
-            routes: setup.servers.network.routes(machine),
-            replicas: setup.servers.topology.replicas() as u32,
+            routes: setup.servers.routes(machine),
+            replicas: setup.servers.replicas(),
+            workload: setup.workload,
             resource: setup.resource.urls(),
             history: setup.dir.clone(),
         };

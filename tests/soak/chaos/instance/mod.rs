@@ -4,6 +4,7 @@
 
 mod jobs;
 mod periodic;
+mod steady;
 mod tasks;
 mod work;
 
@@ -23,6 +24,7 @@ use taskrunner::election::RedisStore;
 
 pub(super) use self::jobs::{HEARTBEAT, JOBS, Job};
 pub(super) use self::periodic::{PERIOD, RUN};
+pub(super) use self::steady::{BRIEF_DELAY, INTERVAL, SCHEDULES};
 pub(super) use self::tasks::{GROUP, MEMBERS, PRODUCERS, QUEUES, RECLAIM_DELAY};
 pub(super) use self::work::SLOWEST_START;
 use super::SECOND;
@@ -38,8 +40,17 @@ pub(super) struct Settings {
     /// For each port that a server announces, the one to connect to.
     pub(super) routes: BTreeMap<u16, u16>,
     pub(super) replicas: u32,
+    pub(super) workload: Workload,
     pub(super) resource: ResourceUrls,
     pub(super) history: PathBuf,
+}
+
+#[derive(Clone, Copy, Deserialize, PartialEq, Serialize)]
+pub(super) enum Workload {
+    /// Some jobs fail to start.
+    Faulty,
+    /// All jobs start, and the queue also gets the work of [`steady`].
+    Steady,
 }
 
 #[derive(Clone, Copy, Deserialize, Serialize)]

@@ -11,7 +11,7 @@ use taskrunner::runner::{
 };
 
 use super::jobs::WAIT;
-use super::{Health, Instance};
+use super::{Health, Instance, Workload, steady};
 use crate::chaos::record::{Event, Kind, Payload};
 use crate::chaos::{MS, SECOND};
 
@@ -60,7 +60,10 @@ pub(super) fn start(instance: &'static Instance) -> TaskRunner {
     for is_durable in [false, true] {
         thread::spawn(move || produce(instance, is_durable));
     }
-    builder.start().expect("valid options")
+    match instance.settings.workload {
+        Workload::Faulty => builder.start().expect("valid options"),
+        Workload::Steady => steady::start(instance, builder),
+    }
 }
 
 fn run(
@@ -87,6 +90,7 @@ fn run(
         context.sleep(50 * MS)?;
     }
     if instance.health() == Health::Failing || context.attempt() == 1 && rand::random_ratio(1, 8) {
+        instance.recorder.add(Event::Failed { task });
         return Err("the task fails on purpose".into());
     }
     if task.kind == Kind::Member && task.number == 0 {

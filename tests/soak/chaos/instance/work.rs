@@ -7,7 +7,7 @@ use std::time::Duration;
 use harness::stalls::{now_us, us};
 use taskrunner::election::{Leadership, WorkResult};
 
-use super::{Health, Instance, Job};
+use super::{Health, Instance, Job, Workload};
 use crate::chaos::record::{Event, Span};
 use crate::chaos::{MS, resource};
 
@@ -29,7 +29,8 @@ impl Run {
     pub(super) fn start(&self) -> WorkResult {
         let Self { instance, name, leadership, .. } = self;
         thread::sleep(SLOWEST_START.mul_f64(rand::random()));
-        if !(instance.has_faults() && rand::random_bool(0.2)) {
+        let may_fail = instance.settings.workload == Workload::Faulty && instance.has_faults();
+        if !(may_fail && rand::random_bool(0.2)) {
             return Ok(());
         }
 

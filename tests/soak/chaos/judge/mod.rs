@@ -3,6 +3,7 @@
 mod exceptions;
 mod leaders;
 mod losses;
+mod once;
 mod order;
 mod periods;
 mod progress;
@@ -15,6 +16,7 @@ use std::fmt;
 use self::exceptions::Exception;
 use self::leaders::Terms;
 use self::losses::Losses;
+use self::once::ExactlyOnce;
 use self::order::Notices;
 use self::periods::Successes;
 use super::record::{Event, Line};
@@ -26,6 +28,8 @@ pub(super) struct Judge {
     terms: Terms,
     successes: Successes,
     notices: Notices,
+    /// Set if nothing fails in the run. The judge then grants no exception.
+    exactly_once: Option<ExactlyOnce>,
     pub(super) figures: Figures,
 }
 
@@ -34,14 +38,15 @@ pub(super) struct Judge {
 struct Verdict {
     wrong: Vec<String>,
     granted: Vec<Exception>,
+    grants_nothing: bool,
 }
 
 impl Verdict {
     /// Notes a broken promise, which is wrong unless the guide has an exception for it.
     fn broken(&mut self, exception: Option<Exception>, what: String) {
         match exception {
-            Some(exception) => self.granted.push(exception),
-            None => self.wrong.push(what),
+            Some(exception) if !self.grants_nothing => self.granted.push(exception),
+            _ => self.wrong.push(what),
         }
     }
 }
@@ -75,8 +80,14 @@ impl Judge {
             terms: Terms::default(),
             successes: Successes::default(),
             notices: Notices::default(),
+            exactly_once: None,
             figures: Figures::default(),
         }
+    }
+
+    /// A judge for planned operations on a cluster.
+    pub(super) fn without_exceptions() -> Self {
+        Self { exactly_once: Some(ExactlyOnce::default()), ..Self::new(Topology::Cluster) }
     }
 
     /// Whether the rounds so far have given each check something to check.
@@ -92,14 +103,19 @@ impl Judge {
             batches,
             ..
         } = self.figures;
-        ![clean_ups, periodic_runs, accepted_writes, refused_writes, durable_tasks, results, batches]
-            .contains(&0)
+        ![clean_ups, periodic_runs, accepted_writes, durable_tasks, results, batches].contains(&0)
+            // Without a fault, hardly any write comes late.
+            && (refused_writes > 0 || self.exactly_once.is_some())
             && (new_primaries > 0 || self.losses.topology == Topology::Single)
     }
 
     /// Returns everything that is wrong with the next round. Its lines are sorted by time.
     pub(super) fn round(&mut self, lines: &[Line]) -> Vec<String> {
-        let (Self { losses, terms, successes, notices, figures }, mut verdict) = (self, Verdict::default());
+        let Self { losses, terms, successes, notices, exactly_once, figures } = self;
+        let mut verdict = Verdict { grants_nothing: exactly_once.is_some(), ..Verdict::default() };
+        if let Some(exactly_once) = exactly_once {
+            exactly_once.judge(lines, &mut verdict);
+        }
         losses.read(lines);
         terms.read(lines);
         leaders::judge(terms, losses, &mut verdict);

@@ -1,7 +1,7 @@
 //! The servers of a run, and what an operator does to them. They need Redis 7.0 or later.
 
 mod cluster;
-mod maintenance;
+mod routine;
 mod sentinel;
 mod witness;
 
@@ -19,6 +19,7 @@ use harness::{Admin, CAP, Reply, Server};
 use self::witness::Witness;
 use super::network::{HOST, Network, source};
 use super::record::Recorder;
+use super::setup::Deployment;
 use super::{MS, SECOND};
 
 #[derive(Clone, Copy, Debug, Eq, PartialEq)]
@@ -123,18 +124,6 @@ impl Servers {
         self.network.node(node).data.port().to_string()
     }
 
-    pub(super) fn url(&self) -> String {
-        let list = |nodes: Range<usize>| Vec::from_iter(nodes.map(|it| format!("{HOST}:{}", self.port(it))));
-        match self.topology {
-            // The URL parser would turn the other name into an address.
-            Topology::Single => format!("redis://localhost:{}", self.port(0)),
-            Topology::Sentinel => {
-                format!("redis-sentinel://{}/main", list(self.topology.sentinels()).join(","))
-            }
-            Topology::Cluster => format!("redis-cluster://{}", list(self.topology.servers()).join(",")),
-        }
-    }
-
     /// The node's process, unless another fault has it.
     pub(super) fn claim(&self, node: usize) -> Option<MutexGuard<'_, Server>> {
         self.nodes[node].server.try_lock().ok()
@@ -196,6 +185,28 @@ impl Servers {
         let info = self.replication(primary)?;
         let in_sync = witness::replica_offsets(&info).filter(|offset| *offset > 0).count();
         ensure(info.contains("role:master") && in_sync == self.topology.replicas(), &info)
+    }
+}
+
+impl Deployment for Servers {
+    fn url(&self) -> String {
+        let list = |nodes: Range<usize>| Vec::from_iter(nodes.map(|it| format!("{HOST}:{}", self.port(it))));
+        match self.topology {
+            // The URL parser would turn the other name into an address.
+            Topology::Single => format!("redis://localhost:{}", self.port(0)),
+            Topology::Sentinel => {
+                format!("redis-sentinel://{}/main", list(self.topology.sentinels()).join(","))
+            }
+            Topology::Cluster => format!("redis-cluster://{}", list(self.topology.servers()).join(",")),
+        }
+    }
+
+    fn replicas(&self) -> u32 {
+        self.topology.replicas() as u32
+    }
+
+    fn routes(&self, machine: usize) -> BTreeMap<u16, u16> {
+        self.network.routes(machine)
     }
 }
 
