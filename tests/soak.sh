@@ -28,7 +28,7 @@ dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills
 endings     15  every state, ending and feature of a task; also with unreadable payloads, refused commands and Lua 5.4
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
 chaos       15  random faults on one server, on Sentinel and on a cluster, judged from the history; needs Redis 7.0
-maintenance 10  a cluster is resharded and replaced node by node with redis-cli, and nothing is lost or repeated
+maintenance  5  a cluster is resharded and replaced node by node with redis-cli, and nothing is lost or repeated
 chaos-bugs  30  twelve planted bugs, each of which the judge of `chaos` must notice
 shards       7  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short

@@ -129,6 +129,13 @@ impl Judge {
                 Event::Error { kind, message } if ["Permanent", "System", "Crashed"].contains(&&**kind) => {
                     verdict.broken(None, format!("lasting error: {by} at {at}: {message}"));
                 }
+                // A call has ended at a removed node, or a migrating slot has cut a script short.
+                Event::Error { message, .. }
+                    if verdict.grants_nothing
+                        && (message.contains("CLUSTERDOWN") || message.contains("non local key")) =>
+                {
+                    verdict.broken(None, format!("needless error: {by} at {at}: {message}"));
+                }
                 Event::Trouble(what) => verdict.broken(None, format!("trouble: at {at}: {what}")),
                 Event::Wrote { token, replaced, .. } if *replaced > Some(*token) => {
                     verdict.broken(None, format!("stale write: {by} at {at}: {event:?}"));

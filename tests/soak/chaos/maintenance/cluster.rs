@@ -29,8 +29,9 @@ const SLOTS: usize = 16384;
 const MOVING_SLOTS: usize = 48;
 
 /// How many keys of other programs share each slot in use. An almost empty slot would move between two of our calls.
-/// A much fuller one would take longer than the short leases last.
-const OTHER_KEYS: usize = 200;
+const OTHER_KEYS: usize = 1000;
+/// Redis refuses renewals during a move, so a lease's slot must move well within the ttl.
+const OTHER_KEYS_BESIDE_LEASE: usize = 200;
 
 /// No node changes its role by itself, even if the machine stalls.
 const SETTINGS: &str = "cluster-enabled yes
@@ -237,7 +238,8 @@ fn start_node() -> Server {
 
 fn add_other_keys(primary: &Server, beside: &str) {
     let tag = beside.split(['{', '}']).nth(1).unwrap_or(beside);
-    let keys = Vec::from_iter((0..OTHER_KEYS).map(|number| format!("other:{{{tag}}}:{number}")));
+    let count = if tag.starts_with("taskrunner:leader:") { OTHER_KEYS_BESIDE_LEASE } else { OTHER_KEYS };
+    let keys = Vec::from_iter((0..count).map(|number| format!("other:{{{tag}}}:{number}")));
     let mut command = vec!["MSET"];
     command.extend(keys.iter().flat_map(|key| [key.as_str(), "value"]));
     ok(primary, &command);
