@@ -139,7 +139,7 @@ impl Builder {
     /// Wraps every task in this function, which calls [`next.run()`](Next::run) to continue. What it returns is the
     /// task's result. The middleware that is added first is the outermost.
     ///
-    /// See [Middleware](crate::guide::workers#middleware) for examples.
+    /// See [Middleware](crate::guide::workers#middleware) for an example.
     ///
     /// Returning `Ok` without calling `next.run()` acknowledges the task without running it.
     ///
