@@ -73,6 +73,20 @@ fn each_call_has_the_same_result_as_in_a_stable_slot() {
     assert!(faults.is_empty(), "{}", faults.join("\n"));
 }
 
+/// For the sake of migrating slots, a script unmarks a batch only some steps after it has finished it.
+#[test]
+fn a_repeat_unmarks_a_batch_that_a_failed_script_has_finished() {
+    let server = Server::start();
+    let node = &mut server.admin();
+    let table = Table::read();
+    let case = table.cases.iter().find(|case| case.line.contains("$ONE_LEFT")).expect("a call");
+    table.prepare(case, node);
+    run(node, r#"HSET @records batch:other {"is_finished":true,"is_cancelled":true}"#);
+
+    case.call(node);
+    assert_eq!(send(node, words("ZRANGE @cancelled 0 -1")).list(), [Reply::Text("next".into())]);
+}
+
 struct Table {
     /// The commands that create the keys.
     data: Vec<String>,

@@ -68,6 +68,9 @@ local function open_batches(queue, records, outbox)
       for name, count in pairs(counts) do batch[name] = batch[name] + count end
       if swept_queue and batch.swept then batch.swept[swept_queue] = true end
       batches.save(id, batch)
+    elseif batch and batch.is_cancelled and not batch.is_uncounted then
+      -- The script that finished it may have failed before its commit.
+      batches.unmark(id)
     end
     return batch
   end
