@@ -1,7 +1,7 @@
 //! Calls: sending a request to the right server, until each command has its reply.
 //!
 //! An exchange ([`connection`]) writes once and reads once, and [`resend::decide`] says what is sent again. The loop in
-//! [`Connection::complete`] joins the two. Nothing else resends.
+//! [`Connection::complete`] joins the two. Nothing else resends, though an exchange replaces an idle socket that took no byte.
 
 pub(super) mod attempt;
 pub(super) mod changes;

@@ -255,15 +255,17 @@ impl Connection {
         }
 
         let mut wait_reply = None;
-        let mut has_unread_reply = wait.is_some();
+        let mut is_reusable = wait.is_none();
         // If nothing was done, waiting for the reply to WAIT would take the time that another node needs.
         if wait.is_some() && !results.iter().all(is_refused) {
             let reply = self.receive_wait(&mut connected, deadline);
-            has_unread_reply = reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
+            // The reply may still arrive. Or a failover has ended the wait, and the server is closing the connection.
+            is_reusable = !reply.as_ref().is_err_and(|error| {
+                error.outcome() == Outcome::Unknown || error.code() == Some(ErrorCode::Unblocked)
+            });
             wait_reply = Some(reply);
         }
 
-        let mut is_reusable = !has_unread_reply;
         if is_reusable && !route.is_asking {
             is_reusable = connected.scripts.send_probe(&mut connected.stream, &request.key, deadline).is_ok();
         }

@@ -77,8 +77,8 @@ pub(super) fn decide(attempt: &Attempt, pending: &[usize], scope: Scope, past: &
         _ => return Next::Return,
     };
 
-    // A node names another (`MAX_REDIRECTS` in a row), does not work (once), has left the cluster (once for each known
-    // node), or is moving the slot (until the deadline).
+    // A node names another (`MAX_REDIRECTS` in a row), is unreachable or not ready (once), has left the cluster (once for
+    // each known node, or once in all during `SEARCH_PAUSE`), or is moving the slot (until the deadline).
     let redirected = those(&|result| attempt.redirect(slot, result).is_some());
     match attempt.results.iter().find_map(|result| attempt.redirect(slot, result)) {
         Some(Redirect::Moved(node) | Redirect::Ask(node)) if past.redirects_in_a_row == MAX_REDIRECTS => {
