@@ -1,5 +1,6 @@
 //! Judges each round by its history alone: what the processes have recorded, and the faults.
 
+mod availability;
 mod exceptions;
 mod leaders;
 mod losses;
@@ -115,6 +116,7 @@ impl Judge {
         let mut verdict = Verdict { grants_nothing: exactly_once.is_some(), ..Verdict::default() };
         if let Some(exactly_once) = exactly_once {
             exactly_once.judge(lines, &mut verdict);
+            availability::judge(lines, &mut verdict);
         }
         losses.read(lines);
         terms.read(lines);
@@ -128,13 +130,6 @@ impl Judge {
             match event {
                 Event::Error { kind, message } if ["Permanent", "System", "Crashed"].contains(&&**kind) => {
                     verdict.broken(None, format!("lasting error: {by} at {at}: {message}"));
-                }
-                // A call has ended at a removed node, or a migrating slot has cut a script short.
-                Event::Error { message, .. }
-                    if verdict.grants_nothing
-                        && (message.contains("CLUSTERDOWN") || message.contains("non local key")) =>
-                {
-                    verdict.broken(None, format!("needless error: {by} at {at}: {message}"));
                 }
                 Event::Trouble(what) => verdict.broken(None, format!("trouble: at {at}: {what}")),
                 Event::Wrote { token, replaced, .. } if *replaced > Some(*token) => {

@@ -34,7 +34,7 @@ impl ExactlyOnce {
             }
         }
 
-        // The queues have been empty since then, so all earlier due times must have run.
+        // The test has waited for a later due time, and then for empty queues.
         let calm = lines.iter().find(|line| line.event == Event::Calm).expect("a round ends calmly").at;
         for schedule in SCHEDULES {
             let times = self.due_times.entry(schedule.to_owned()).or_default();

@@ -15,6 +15,7 @@ use harness::replicas::{ARGS, ok};
 use harness::stalls::now_us;
 use harness::{BULK_CAP, CAP, Process, Reply, Server, cluster, eventually};
 
+use crate::chaos::instance::GROUP;
 use crate::chaos::record::{Event, Recorder};
 use crate::chaos::setup::Deployment;
 
@@ -79,7 +80,10 @@ impl Cluster {
     /// Finds the slots that have keys now, adds the other programs' keys to them, and shares them out.
     pub(super) fn spread_slots_in_use(&mut self) {
         let keeper = &self.pairs[KEEPER].primary;
-        for key in keeper.command(&["KEYS", "*"]).list().iter().map(Reply::text) {
+        let keys = keeper.command(&["KEYS", "*"]);
+        // This one is missing whenever no task is delayed.
+        let delayed = format!("taskrunner:{GROUP}:delayed_tasks");
+        for key in keys.list().iter().map(Reply::text).chain([&*delayed]) {
             if self.slots_in_use.insert(keeper.command(&["CLUSTER", "KEYSLOT", key]).int()) {
                 add_other_keys(keeper, key);
             }
@@ -185,6 +189,16 @@ impl Cluster {
             node.kill();
         }
         self.removed.push(node);
+    }
+
+    /// Nothing is published there, so a subscription that stayed would miss every notification.
+    pub(super) fn wait_until_nobody_listens_to_removed_nodes(&self) {
+        for node in self.removed.iter().step_by(2) {
+            eventually(CAP, || {
+                let channels = node.command(&["PUBSUB", "CHANNELS"]);
+                if channels.list().is_empty() { Ok(()) } else { Err(channels) }
+            });
+        }
     }
 
     fn nodes(&self) -> impl Iterator<Item = &Server> {

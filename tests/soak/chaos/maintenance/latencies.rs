@@ -1,4 +1,4 @@
-//! How quickly the instances react. A subscription that has stayed at a removed node would leave them to poll.
+//! How quickly the instances react.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
