@@ -92,6 +92,7 @@ impl<P> Task<P> {
     /// How many tasks may start at once after a quiet time, under the rate limit that was set last.
     ///
     /// Defaults to what the rate allows in 100 ms, rounded up: 1 for up to 10 a second, and 10 for 100 a second.
+    /// The default is never more than the count of one period.
     #[must_use]
     pub fn burst(mut self, burst: u32) -> Self {
         let limits = self.limits_mut();
