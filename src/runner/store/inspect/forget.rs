@@ -3,8 +3,10 @@
 use redis::cmd;
 
 use super::queue::InspectionStore;
+use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::store::{Script, Session, script};
+use crate::runner::store::reply::{malformed, text_pairs};
+use crate::runner::store::{QueueKeys, Script, Session, script};
 
 const FORGET_SCHEDULES: Script = script!("inspect/forget_schedules");
 
@@ -17,6 +19,12 @@ impl InspectionStore<'_> {
         for queue in self.session.registry().read()?.queues().chain([store.options.clone()]) {
             let keys = &store.sibling(&queue)?.keys;
             self.forget_schedules(&keys.schedules())?;
+            // A user of declared schedules needs no permission for the keys of stored ones.
+            if let Err(error) = self.forget_moves(keys)
+                && error.outcome() != Outcome::Refused
+            {
+                return Err(Error::call(format!("delete {:?}", keys.stored_schedules()), error));
+            }
             records.extend([
                 keys.declarations(),
                 keys.paused(),
@@ -39,6 +47,22 @@ impl InspectionStore<'_> {
             self.session
                 .send(key, cmd("DEL").arg(key))
                 .map_err(|error| Error::call(format!("delete {key:?}"), error))?;
+        }
+        Ok(())
+    }
+
+    /// Deletes the claims and traces of failed calls, and so the hash of the stored schedules if it has nothing else.
+    fn forget_moves(&mut self, keys: &QueueKeys) -> Result<(), CallError> {
+        let (hash, names) = (keys.stored_schedules(), keys.stored_names());
+        // Schedules that have lost their marker can be too many to read.
+        if self.session.query(&names, cmd("EXISTS").arg(&names))? {
+            return Ok(());
+        }
+        let pairs = text_pairs(self.session.send(&hash, cmd("HGETALL").arg(&hash))?).ok_or_else(malformed)?;
+        let mut fields = Vec::from_iter(pairs.into_iter().map(|(field, _)| field));
+        fields.retain(|field| field.starts_with("claim:") || field.starts_with("trace:"));
+        if !fields.is_empty() {
+            self.session.send(&hash, cmd("HDEL").arg(&hash).arg(fields))?;
         }
         Ok(())
     }
