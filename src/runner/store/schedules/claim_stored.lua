@@ -1,5 +1,6 @@
 -- Claims a name for this queue, or joins the claim that it has. It fails on a full server. moves.rs has the rule.
 -- KEYS: stored schedules, their due times, their names, declared schedules.
+-- It takes the two indexes unused, so that an ACL that lacks them refuses a move before the schedule leaves its old queue.
 -- ARGV: name, a random number.
 -- Returns the claim and the name's trace in this queue; or nil if an instance declares this name.
 --#include "../../../lua/time.lua"

@@ -16,43 +16,31 @@ use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
 use crate::runner::store::reply::is_denied;
 use crate::runner::store::{QueueStore, Registry};
 
-/// How often one call moves a schedule that other clients keep moving back.
-const MAX_MOVES: usize = 100;
-/// The longest pause between two attempts.
-const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// How often one call tries to set a schedule that other clients keep moving.
+const MAX_ATTEMPTS: usize = 100;
+/// How long all pauses between those attempts may take together.
+const MAX_TOTAL_PAUSE: Duration = Duration::from_secs(4);
 
 impl ScheduleStore<'_> {
     /// Stores a schedule in this queue, in place of any stored one with its name.
     pub(crate) fn set_in_group(&mut self, schedule: &DeclaredSchedule, replicas: u32) -> Result<(), Error> {
         let name = schedule.name.as_str();
         let began = Instant::now();
-        let mut is_set = false;
-        for _ in 0..MAX_MOVES {
-            // The leader looks only at registered queues.
-            let registry = self.session.registry().ensure_registered()?;
-            let elsewhere = self.find_elsewhere(&registry, name)?;
-            if is_set && elsewhere.iter().all(|(_, found)| !found.is_stored) {
-                return Ok(());
-            }
-            if let Some((queue, _)) = elsewhere.iter().find(|(_, found)| found.is_declared()) {
-                return Err(name_is_declared("set", name, queue));
-            }
-
-            let here = self.read_stored(name)?.as_ref().and_then(ReplacedSchedule::in_place);
-            let is_move = !elsewhere.is_empty();
-            let outcome = if here.is_some() && !is_move {
-                self.write_stored(schedule, here, None, replicas)?
-            } else {
-                self.move_here(schedule, here, elsewhere, replicas)?
-            };
-            is_set = outcome == SetOutcome::Set;
-            match outcome {
-                // Look again, since a client of an older release needs no claim to put it back.
-                SetOutcome::Set if is_move => {}
-                SetOutcome::Set => return Ok(()),
+        let mut pause_left = MAX_TOTAL_PAUSE;
+        let mut has_looked_again = false;
+        for _ in 0..MAX_ATTEMPTS {
+            match self.set_once(schedule, replicas)? {
+                // A client before 0.1.7 needs no claim, and may have added a copy. With more than one look, newer clients
+                // would keep taking the schedule from each other.
+                SetOutcome::Added if !has_looked_again && self.is_stored_elsewhere(name)? => {
+                    has_looked_again = true;
+                }
+                SetOutcome::Added | SetOutcome::Updated => return Ok(()),
                 // Two clients can cancel each other's claims, so they must get out of step.
                 SetOutcome::Unclaimed => {
-                    thread::sleep(began.elapsed().min(MAX_PAUSE).mul_f64(rand::random()))
+                    let pause = began.elapsed().min(pause_left / 4).mul_f64(rand::random());
+                    pause_left -= pause;
+                    thread::sleep(pause);
                 }
             }
         }
@@ -60,6 +48,28 @@ impl ScheduleStore<'_> {
             "other clients keep moving the schedule {name:?}, so it may be in no queue or in two; set it again"
         );
         Err(Error::new(ErrorKind::Unknown, what))
+    }
+
+    fn set_once(&mut self, schedule: &DeclaredSchedule, replicas: u32) -> Result<SetOutcome, Error> {
+        let name = schedule.name.as_str();
+        // The leader looks only at registered queues.
+        let registry = self.session.registry().ensure_registered()?;
+        let elsewhere = self.find_elsewhere(&registry, name)?;
+        if let Some((queue, _)) = elsewhere.iter().find(|(_, found)| found.is_declared()) {
+            return Err(name_is_declared("set", name, queue));
+        }
+
+        let here = self.read_stored(name)?.as_ref().and_then(ReplacedSchedule::in_place);
+        if here.is_some() && elsewhere.is_empty() {
+            self.write_stored(schedule, here, None, replicas)
+        } else {
+            self.add_here(schedule, here, elsewhere, replicas)
+        }
+    }
+
+    fn is_stored_elsewhere(&mut self, name: &str) -> Result<bool, Error> {
+        let registry = self.session.registry().read()?;
+        Ok(self.find_elsewhere(&registry, name)?.iter().any(|(_, found)| found.is_stored))
     }
 
     /// Removes the stored schedule with this name, and returns whether there was one. Fails if there is only a declared one.

@@ -1,4 +1,4 @@
-//! Adding a stored schedule to a queue, so that no two queues have it at once and its progress is never lost.
+//! Adding a stored schedule to a queue, so that no two queues have it at once and it keeps its progress.
 //!
 //! Queues can be on different nodes, so this takes three steps:
 //!
@@ -7,7 +7,10 @@
 //! 3. If its claim is still there, it adds the schedule, which continues from the latest trace. It then deletes the traces.
 //!
 //! Of two clients with different queues, at least one finds the other's claim or schedule. A client that has lost its claim starts
-//! again. Nobody waits for a claim, so a client that dies holds up no other, and the next one continues from its trace.
+//! again. Nobody waits for a claim, so a client that dies holds up no other. But if it dies or fails between steps 2 and 3, the
+//! schedule is in no queue. It stops until the next client sets it, and then continues from the trace.
+//!
+//! A trace is `<claim> <done> <version> <paused: 1 or 0> <timing>`.
 
 use redis::{Value, cmd};
 
@@ -26,7 +29,7 @@ const CLEAR_TRACE: Script = script!("schedules/clear_trace");
 
 impl ScheduleStore<'_> {
     /// Takes the three steps once. `here` and `elsewhere` are the copies that the caller has found.
-    pub(super) fn move_here(
+    pub(super) fn add_here(
         &mut self,
         schedule: &DeclaredSchedule,
         here: Option<ReplacedSchedule>,
@@ -47,7 +50,7 @@ impl ScheduleStore<'_> {
 
         let moved = latest(traces.iter().map(|(_, trace)| trace).chain(&own_trace));
         let outcome = self.write_stored(schedule, moved.or(here), Some(&claim), replicas)?;
-        if outcome == SetOutcome::Set {
+        if outcome == SetOutcome::Added {
             for (queue, trace) in &traces {
                 self.session.for_queue(queue).schedules().clear_trace(name, trace);
             }

@@ -12,6 +12,9 @@ use crate::runner::model::ScheduleRecord;
 use crate::runner::store::QueueStore;
 use crate::schedule::{Missed, ScheduleTiming};
 
+/// How far the clock of the old queue's node may be ahead. Beyond that, a clock was set back, and the schedule restarts.
+const MAX_SKEW: u64 = 60_000;
+
 /// The state of a stored schedule before a change.
 pub(super) struct ReplacedSchedule {
     pub(super) timing: ScheduleTiming,
@@ -31,6 +34,9 @@ impl ReplacedSchedule {
     /// The time after which the new timing's occurrences count. One time marks a schedule's progress, so this comes after
     /// each past occurrence that the old timing lacks.
     pub(super) fn continues_from(&self, new: &ScheduleTiming, now: u64) -> u64 {
+        if self.was_moved && (now..=now + MAX_SKEW).contains(&self.done_until) {
+            return self.done_until;
+        }
         if self.is_paused {
             return now;
         }

@@ -44,8 +44,11 @@ pub(crate) struct StoredRange {
 
 #[derive(PartialEq)]
 pub(super) enum SetOutcome {
-    Set,
-    /// Nothing was written, since another client has taken the schedule or cancelled the claim.
+    /// It was set without a claim.
+    Updated,
+    /// It was set under a claim.
+    Added,
+    /// Nothing was written, since another client has taken the schedule or has used or cancelled the claim.
     Unclaimed,
 }
 
@@ -151,16 +154,15 @@ impl ScheduleStore<'_> {
         eval.arg(continues_from.map(|time| time.to_string()).unwrap_or_default()).arg(was_moved);
         eval.arg(claim.unwrap_or_default());
         let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).map_err(failed)?;
-        match text(&reply) {
-            Some("set") => {}
-            Some("unclaimed") => return Ok(SetOutcome::Unclaimed),
-            _ => return Err(name_is_declared("set", name, self.session.store)),
+        if reply == Value::Nil {
+            self.check_undeclared("set", name)?;
+            return Ok(SetOutcome::Unclaimed);
         }
 
         if let Some(old) = replaced.filter(|old| was_moved || old.timing.text != new.text) {
             old.log_losses(self.session.store, name, &new, now);
         }
-        Ok(SetOutcome::Set)
+        Ok(if claim.is_some() { SetOutcome::Added } else { SetOutcome::Updated })
     }
 
     /// Returns how many of these schedules there were, and the trace of a move. Only a move has a `claim`.

@@ -1,8 +1,11 @@
 //! A new timing or queue neither drops nor repeats an occurrence that has only raced with the leader.
 
+use std::process::Command;
 use std::sync::Barrier;
 use std::sync::atomic::AtomicUsize;
 use std::thread;
+
+use harness::run;
 
 use super::*;
 
@@ -177,5 +180,94 @@ fn a_move_that_fails_at_any_step_can_be_repeated_undone_or_removed() -> TaskResu
             }
         }
     }
+    Ok(())
+}
+
+#[test]
+fn a_move_keeps_the_progress_of_a_clock_that_is_ahead_unless_it_is_far_ahead() -> TaskResult {
+    let fixture = QueueFixture::new("skewed");
+    let client = fixture.client().call_limit(CAP).connect()?;
+    let (near, far) = (ago(0) + Duration::from_secs(20), ago(0) + HOUR);
+    for (name, done, next) in [("near", near, near + 24 * HOUR), ("far", far, far)] {
+        client.set_schedule(note(), "", at(done, 24, name))?;
+        set_done(&fixture, name, done);
+        for call in ["move", "repeat"] {
+            client.set_schedule(note().queue("reports"), "", at(done, 24, name))?;
+            assert_eq!(info(&client, name).next, Some(next), "{name}, after the {call}");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn a_client_that_loses_its_claim_tries_again_although_no_replica_confirms() -> TaskResult {
+    let server = Server::start();
+    server.command(&["ACL", "SETUSER", "default", "-wait"]);
+    let rival = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
+    let (cancelled, cancellations) = unbounded();
+    let proxy = command_proxy::start(&server, move |command| {
+        // Only the last step sends the timing.
+        if cancelled.is_empty() && command.iter().any(|word| word.starts_with(b"every ")) {
+            cancelled.send(rival.remove_schedule("ada")).ok();
+        }
+    });
+
+    let client = Client::builder(proxy.url(), "shop").wait_for_replicas(1).call_limit(CAP).connect()?;
+    let error = client.set_schedule(note(), "", rarely("ada")).expect_err("no replica has it");
+    assert_eq!(error.kind(), ErrorKind::Unknown);
+    assert!(!cancellations.try_recv()??, "the rival finds only a claim");
+    assert_eq!(copies(&client).len(), 1);
+    Ok(())
+}
+
+#[test]
+fn many_clients_can_add_one_name_to_one_queue_at_once() -> TaskResult {
+    let fixture = QueueFixture::new("crowd");
+    let client = fixture.client().call_limit(CAP).connect()?;
+    let start = Barrier::new(32);
+    thread::scope(|scope| {
+        for _ in 0..32 {
+            scope.spawn(|| {
+                start.wait();
+                client.set_schedule(note(), "", rarely("ada")).expect("it is set");
+            });
+        }
+    });
+    assert!(client.remove_schedule("ada")?);
+    Ok(())
+}
+
+#[test]
+fn a_full_server_accepts_an_unchanged_schedule_that_has_a_leftover_claim() -> TaskResult {
+    let fixture = QueueFixture::new("leftover");
+    let client = fixture.client().call_limit(CAP).connect()?;
+    let (hash, schedule) = (key(&fixture, "stored-schedules"), rarely("ada"));
+    client.set_schedule(note(), "", schedule.clone())?;
+    fixture.server.command(&["HSET", &hash, "claim:ada", "1-1"]);
+    fixture.server.command(&["CONFIG", "SET", "maxmemory", "1"]);
+    client.set_schedule(note(), "", schedule)?;
+    assert_eq!(fixture.server.command(&["HEXISTS", &hash, "claim:ada"]).int(), 0);
+    Ok(())
+}
+
+#[test]
+fn forget_deletes_what_a_failed_move_has_left() -> TaskResult {
+    let server = Server::start();
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
+    client.set_schedule(note(), "", rarely("ada"))?;
+    move_with(&server, rarely("ada"), 0, |command, _| {
+        if command.iter().any(|word| word.starts_with(b"every ")) {
+            command.truncate(1);
+        }
+    });
+    assert_eq!(server.command(&["KEYS", "*stored*"]).list().len(), 2, "a claim and a trace");
+
+    let rights = format!("{RELEASED_ACL} ~shop:reports* +zcard +zcount +xrevrange +scan");
+    set_user(&server, "app", &Vec::from_iter(rights.split_whitespace()));
+    let url = server.url().replace("://", "://app:app@");
+    let mut forget = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
+    let output = run(forget.args(["forget", "--group", "shop", "--redis", &url]));
+    assert!(output.status.success(), "{output:?}");
+    assert_eq!(server.command(&["KEYS", "*stored*"]).list(), []);
     Ok(())
 }
