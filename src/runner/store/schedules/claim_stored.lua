@@ -8,7 +8,7 @@
 local schedules, declared = KEYS[1], KEYS[4]
 local name, seed = ARGV[1], ARGV[2]
 
-if redis.call('HGET', declared, 'declared:' .. name) then return false end
+if redis.call('HMGET', declared, 'declared:' .. name)[1] then return false end
 
 local claim, trace = unpack(redis.call('HMGET', schedules, 'claim:' .. name, 'trace:' .. name))
 claim = claim or digits(server_micros()) .. '-' .. seed

@@ -42,7 +42,9 @@ impl ReplacedSchedule {
         }
         // Within a queue, the script knows the progress better than our earlier read.
         let earliest = Missed::until(if self.was_moved { self.done_until } else { 0 }, now).min(now);
-        occurrences(new, earliest, now).filter(|at| !is_due_at(&self.timing, *at)).last().unwrap_or(earliest)
+        // From the end, since each check of a rare cron expression is slow.
+        let recent = Vec::from_iter(occurrences(new, earliest, now));
+        recent.into_iter().rfind(|at| !is_due_at(&self.timing, *at)).unwrap_or(earliest)
     }
 
     /// Logs a pause or an occurrence that the change has dropped.

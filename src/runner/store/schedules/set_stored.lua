@@ -39,8 +39,9 @@ elseif not score or done > now then
 end
 if is_paused then score = PAUSED_SCORE end
 
+-- A user who may set schedules need not be allowed to delete. The claim then stays until the schedule is removed.
 local function clear_claim()
-  if claim then redis.call('HDEL', schedules, 'claim:' .. name, 'trace:' .. name) end
+  if claim then redis.pcall('HDEL', schedules, 'claim:' .. name, 'trace:' .. name) end
 end
 
 local has_changed = restarts or missed ~= old_missed or message ~= old_message or not version

@@ -271,3 +271,20 @@ fn forget_deletes_what_a_failed_move_has_left() -> TaskResult {
     assert_eq!(server.command(&["KEYS", "*stored*"]).list(), []);
     Ok(())
 }
+
+#[test]
+fn setting_a_schedule_needs_neither_hget_nor_hdel() -> TaskResult {
+    for denied in ["-hget", "-hdel"] {
+        let server = Server::start();
+        let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
+        // This registers the queue, which needs more permissions.
+        client.set_schedule(note(), "", rarely("grace"))?;
+        server.command(&["ACL", "SETUSER", "default", denied]);
+
+        let schedule = rarely("ada");
+        for payload in ["new", "new", "changed"] {
+            client.set_schedule(note(), payload, schedule.clone()).expect(denied);
+        }
+    }
+    Ok(())
+}
