@@ -64,7 +64,7 @@ pub(crate) fn describe_backoff(status: &GroupStatus) -> Option<String> {
         return None;
     }
     let machine = instance_name(&failure.instance);
-    Some(format!("{machine} is waiting to restart the command, unless it has been stopped since"))
+    Some(format!("{machine} is waiting to restart the command, unless taskrunner has been stopped there"))
 }
 
 /// How many starts have failed in a row on this machine, across terms.
