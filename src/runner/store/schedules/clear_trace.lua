@@ -6,5 +6,5 @@
 local schedules = KEYS[1]
 local field, trace = 'trace:' .. ARGV[1], ARGV[2]
 
-if redis.call('HGET', schedules, field) == trace then redis.call('HDEL', schedules, field) end
+if redis.call('HMGET', schedules, field)[1] == trace then redis.call('HDEL', schedules, field) end
 return 1

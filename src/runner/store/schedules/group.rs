@@ -10,7 +10,7 @@ use std::time::Duration;
 use super::ScheduleStore;
 use super::replaced::ReplacedSchedule;
 use super::stored::{SetOutcome, name_is_declared};
-use crate::base::Instant;
+use crate::base::{Instant, log};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
 use crate::runner::store::reply::is_denied;
@@ -29,10 +29,17 @@ impl ScheduleStore<'_> {
         let mut pause_left = MAX_TOTAL_PAUSE;
         let mut has_looked_again = false;
         for _ in 0..MAX_ATTEMPTS {
-            match self.set_once(schedule, replicas)? {
+            let outcome = match self.set_once(schedule, replicas) {
+                Err(error) if has_looked_again => {
+                    let what = format!("the schedule {name:?} was set, but may be in two queues: {error}");
+                    return Err(Error::new(ErrorKind::Unknown, what));
+                }
+                outcome => outcome?,
+            };
+            match outcome {
                 // A client before 0.1.7 needs no claim, and may have added a copy. With more than one look, newer clients
                 // would keep taking the schedule from each other.
-                SetOutcome::Added if !has_looked_again && self.is_stored_elsewhere(name)? => {
+                SetOutcome::Added if !has_looked_again && self.is_stored_elsewhere(name) => {
                     has_looked_again = true;
                 }
                 SetOutcome::Added | SetOutcome::Updated => return Ok(()),
@@ -67,9 +74,16 @@ impl ScheduleStore<'_> {
         }
     }
 
-    fn is_stored_elsewhere(&mut self, name: &str) -> Result<bool, Error> {
-        let registry = self.session.registry().read()?;
-        Ok(self.find_elsewhere(&registry, name)?.iter().any(|(_, found)| found.is_stored))
+    /// The schedule is set by now, so a failed look does not fail the call.
+    fn is_stored_elsewhere(&mut self, name: &str) -> bool {
+        let registry = self.session.registry().read();
+        match registry.and_then(|registry| self.find_elsewhere(&registry, name)) {
+            Ok(copies) => copies.iter().any(|(_, found)| found.is_stored),
+            Err(error) => {
+                log::debug!("could not look for other copies of the schedule {name:?}: {error}");
+                false
+            }
+        }
     }
 
     /// Removes the stored schedule with this name, and returns whether there was one. Fails if there is only a declared one.

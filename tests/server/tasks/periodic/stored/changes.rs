@@ -2,7 +2,7 @@
 
 use std::process::Command;
 use std::sync::Barrier;
-use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::thread;
 
 use harness::run;
@@ -287,4 +287,16 @@ fn setting_a_schedule_needs_neither_hget_nor_hdel() -> TaskResult {
         }
     }
     Ok(())
+}
+
+#[test]
+fn a_call_succeeds_if_only_commands_after_its_write_fail() {
+    let is_written = AtomicBool::new(false);
+    let has_succeeded = move_with(&Server::start(), rarely("ada"), 0, move |command, _| {
+        let is_write = command.iter().any(|word| word.starts_with(b"every "));
+        if is_written.fetch_or(is_write, Ordering::SeqCst) {
+            command.truncate(1);
+        }
+    });
+    assert_eq!(has_succeeded, Some(true));
 }
