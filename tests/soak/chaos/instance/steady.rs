@@ -60,7 +60,7 @@ fn produce(instance: &Instance, client: &Client) {
         let since = now_us();
         match brief().dispatch_after(client, &task, BRIEF_DELAY) {
             Ok(delayed) => {
-                instance.recorder.add(Event::Dispatched { task, id: delayed.id().to_owned(), since })
+                instance.recorder.add(Event::Dispatched { task, id: delayed.id().to_owned(), since });
             }
             Err(error) => {
                 if error.kind() == ErrorKind::Transient {
