@@ -17,7 +17,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let elector = Elector::builder(&url, "invoices")
         .on_promote(|leadership| println!("{} leads, token {}", std::process::id(), leadership.token()))
         .on_demote(|demotion| println!("no longer leads: {}", demotion.reason))
-        .heartbeat(Duration::from_secs(30)) // After 30 s without `leadership.sleep`, the job counts as hung.
+        .heartbeat(Duration::from_secs(30)) // The job must call `leadership.sleep` at least this often.
         .lead(move |leadership| {
             loop {
                 send_invoices()?; // After an error, a panic or a hang, another instance takes over.
