@@ -1,7 +1,9 @@
 //! Calls: sending a request to the right server, until each command has its reply.
 //!
 //! An exchange ([`connection`]) writes once and reads once, and [`resend::decide`] says what is sent again. The loop in
-//! [`Connection::complete`] joins the two. Nothing else resends, though an exchange replaces an idle socket that took no byte.
+//! [`Connection::complete`] joins the two. Nothing else resends.
+//!
+//! If an idle socket turns out to be closed before anything was written, the exchange opens a new one.
 
 pub(super) mod attempt;
 pub(super) mod changes;

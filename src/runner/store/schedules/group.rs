@@ -43,7 +43,7 @@ impl ScheduleStore<'_> {
                     has_looked_again = true;
                 }
                 SetOutcome::Added | SetOutcome::Updated => return Ok(()),
-                // Two clients can cancel each other's claims, so they must get out of step.
+                // Two clients can cancel each other's claims, so each waits for a random time.
                 SetOutcome::Unclaimed => {
                     let pause = began.elapsed().min(pause_left / 4).mul_f64(rand::random());
                     pause_left -= pause;
