@@ -4,7 +4,6 @@
 //! A change succeeds once the given number of `replicas` have it.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use super::ScheduleStore;
@@ -47,7 +46,9 @@ impl ScheduleStore<'_> {
                 SetOutcome::Unclaimed => {
                     let pause = began.elapsed().min(pause_left / 4).mul_f64(rand::random());
                     pause_left -= pause;
-                    thread::sleep(pause);
+                    if !self.session.connection.pause_before(pause, Instant::NEVER) {
+                        break;
+                    }
                 }
             }
         }
