@@ -79,13 +79,14 @@ fn unseen_limit(queue: &QueueView<'_>) -> Option<Problem> {
     (stats.queue_workers > 0 && !queue.has_only_older_instances()).then(|| {
         let admit = queue.command(QueueAction::AdmitAll);
         let choice = format!(
-            "Deploy a worker that has this task. If their order and rate no longer matter, run {admit}."
+            "Deploy a worker that has this task. If order and rate no longer matter in this queue, \
+             and no other limit is in use there, run {admit}."
         );
         Problem::critical(ProblemKind::Stranded, format!("{} has stranded tasks", queue.subject))
             .about(&limit.task)
             .since(limit.declared_at)
             .cause(format!("No worker can see the held-back tasks of {}.", task_name(Some(&limit.task))))
-            .advice(choice + " See them:")
+            .advice(choice + " See the tasks:")
             .command(queue.command(QueueAction::ListLimited { task: &limit.task }))
     })
 }
