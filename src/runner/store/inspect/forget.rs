@@ -1,14 +1,17 @@
 //! Deleting the records of a group that is out of use.
 
-use redis::cmd;
+use redis::{Value, cmd};
 
 use super::queue::InspectionStore;
+use crate::base::log;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
 use crate::runner::store::reply::{malformed, text_pairs};
-use crate::runner::store::{QueueKeys, Script, Session, script};
+use crate::runner::store::{Script, Session, script};
 
 const FORGET_SCHEDULES: Script = script!("inspect/forget_schedules");
+/// About how many fields one `HSCAN` looks at.
+const SCAN_STEP: usize = 500;
 
 impl InspectionStore<'_> {
     /// Deletes the bookkeeping keys of each of the group's queues, and then those of the group. It deletes no key that can
@@ -20,7 +23,7 @@ impl InspectionStore<'_> {
             let keys = &store.sibling(&queue)?.keys;
             self.forget_schedules(&keys.schedules())?;
             // A user of declared schedules needs no permission for the keys of stored ones.
-            if let Err(error) = self.forget_moves(keys)
+            if let Err(error) = self.forget_moves(&keys.stored_schedules())
                 && error.outcome() != Outcome::Refused
             {
                 return Err(Error::call(format!("delete {:?}", keys.stored_schedules()), error));
@@ -52,19 +55,35 @@ impl InspectionStore<'_> {
     }
 
     /// Deletes the claims and traces of failed calls, and so the hash of the stored schedules if it has nothing else.
-    fn forget_moves(&mut self, keys: &QueueKeys) -> Result<(), CallError> {
-        let (hash, names) = (keys.stored_schedules(), keys.stored_names());
-        // Schedules that have lost their marker can be too many to read.
-        if self.session.query(&names, cmd("EXISTS").arg(&names))? {
+    fn forget_moves(&mut self, hash: &str) -> Result<(), CallError> {
+        if !self.session.query::<bool>(hash, cmd("EXISTS").arg(hash))? {
             return Ok(());
         }
-        let pairs = text_pairs(self.session.send(&hash, cmd("HGETALL").arg(&hash))?).ok_or_else(malformed)?;
-        let mut fields = Vec::from_iter(pairs.into_iter().map(|(field, _)| field));
-        fields.retain(|field| field.starts_with("claim:") || field.starts_with("trace:"));
-        if !fields.is_empty() {
-            self.session.send(&hash, cmd("HDEL").arg(&hash).arg(fields))?;
+        match ["claim:*", "trace:*"].into_iter().try_for_each(|pattern| self.delete_fields(hash, pattern)) {
+            Err(error) if error.outcome() == Outcome::Refused => {
+                log::warn!("could not clean up the key {hash:?}, which needs +hscan and +hdel: {error}");
+                Ok(())
+            }
+            result => result,
         }
-        Ok(())
+    }
+
+    /// Works in steps, since the hash can still hold many schedules if Redis has lost their other keys.
+    fn delete_fields(&mut self, hash: &str, pattern: &str) -> Result<(), CallError> {
+        let mut cursor = "0".to_owned();
+        loop {
+            let scan = cmd("HSCAN").arg(hash).arg(&cursor).arg(("MATCH", pattern, "COUNT", SCAN_STEP)).take();
+            let (next_cursor, step): (String, Value) = self.session.query(hash, &scan)?;
+            let pairs = text_pairs(step).ok_or_else(malformed)?;
+            if !pairs.is_empty() {
+                let fields = Vec::from_iter(pairs.iter().map(|(field, _)| field));
+                self.session.send(hash, cmd("HDEL").arg(hash).arg(fields))?;
+            }
+            if next_cursor == "0" {
+                return Ok(());
+            }
+            cursor = next_cursor;
+        }
     }
 
     fn forget_schedules(&mut self, key: &str) -> Result<(), Error> {

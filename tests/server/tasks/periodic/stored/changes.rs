@@ -262,14 +262,40 @@ fn forget_deletes_what_a_failed_move_has_left() -> TaskResult {
     });
     assert_eq!(server.command(&["KEYS", "*stored*"]).list().len(), 2, "a claim and a trace");
 
-    let rights = format!("{RELEASED_ACL} ~shop:reports* +zcard +zcount +xrevrange +scan");
-    set_user(&server, "app", &Vec::from_iter(rights.split_whitespace()));
-    let url = server.url().replace("://", "://app:app@");
-    let mut forget = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
-    let output = run(forget.args(["forget", "--group", "shop", "--redis", &url]));
-    assert!(output.status.success(), "{output:?}");
+    forget(&server, "+hscan");
     assert_eq!(server.command(&["KEYS", "*stored*"]).list(), []);
     Ok(())
+}
+
+#[test]
+fn forget_scans_for_claims_in_steps_or_warns_that_it_may_not() -> TaskResult {
+    let server = Server::start();
+    let hash = "shop:queue:stored-schedules:shop";
+    let fill = "for n = 1, 2000 do redis.call('HSET', KEYS[1], 'claim:' .. n, 1, 'message:' .. n, 1) end";
+    server.command(&["EVAL", fill, "1", hash]);
+
+    for (right, warns, fields_left) in [("-hscan", true, 4000), ("+hscan", false, 2000)] {
+        // This registers the queue.
+        let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
+        client.set_schedule(note(), "", rarely("ada"))?;
+        client.remove_schedule("ada")?;
+
+        let log = forget(&server, right);
+        assert_eq!(log.contains("+hscan"), warns, "{log}");
+        assert_eq!(server.command(&["HLEN", hash]).int(), fields_left);
+    }
+    Ok(())
+}
+
+/// Forgets the group with the released permissions and this one. Returns the command's standard error.
+fn forget(server: &Server, right: &str) -> String {
+    let rights = format!("{RELEASED_ACL} ~shop:reports* +zcard +zcount +xrevrange +scan {right}");
+    set_user(server, "app", &Vec::from_iter(rights.split_whitespace()));
+    let url = server.url().replace("://", "://app:app@");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
+    let output = run(command.args(["forget", "--group", "shop", "--redis", &url]));
+    assert!(output.status.success(), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
 #[test]
@@ -291,12 +317,17 @@ fn setting_a_schedule_needs_neither_hget_nor_hdel() -> TaskResult {
 
 #[test]
 fn a_call_succeeds_if_only_commands_after_its_write_fail() {
+    let server = Server::start();
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect().expect("a client");
+    client.set_schedule(note(), "", rarely("ada")).expect("it is set");
+
     let is_written = AtomicBool::new(false);
-    let has_succeeded = move_with(&Server::start(), rarely("ada"), 0, move |command, _| {
+    let has_succeeded = move_with(&server, rarely("ada"), 0, move |command, _| {
         let is_write = command.iter().any(|word| word.starts_with(b"every "));
         if is_written.fetch_or(is_write, Ordering::SeqCst) {
             command.truncate(1);
         }
     });
     assert_eq!(has_succeeded, Some(true));
+    assert_eq!(copies(&client).len(), 1);
 }
