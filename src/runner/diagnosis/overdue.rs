@@ -80,7 +80,7 @@ fn unseen_limit(queue: &QueueView<'_>) -> Option<Problem> {
         let admit = queue.command(QueueAction::AdmitAll);
         let choice = format!(
             "Deploy a worker that has this task. If order and rate no longer matter in this queue, \
-             and no other limit is in use there, run {admit}."
+             and no worker has a limit there, run {admit}."
         );
         Problem::critical(ProblemKind::Stranded, format!("{} has stranded tasks", queue.subject))
             .about(&limit.task)

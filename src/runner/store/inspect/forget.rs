@@ -61,7 +61,9 @@ impl InspectionStore<'_> {
         }
         match ["claim:*", "trace:*"].into_iter().try_for_each(|pattern| self.delete_fields(hash, pattern)) {
             Err(error) if error.outcome() == Outcome::Refused => {
-                log::warn!("could not clean up the key {hash:?}, which needs +hscan and +hdel: {error}");
+                log::warn!(
+                    "could not clean up the key {hash:?}: {error}; delete any claim:* and trace:* fields by hand"
+                );
                 Ok(())
             }
             result => result,

@@ -30,8 +30,8 @@ impl ScheduleStore<'_> {
         for _ in 0..MAX_ATTEMPTS {
             let outcome = match self.set_once(schedule, replicas) {
                 Err(error) if has_looked_again => {
-                    let what = format!("the schedule {name:?} was set, but may be in two queues: {error}");
-                    return Err(Error::new(ErrorKind::Unknown, what));
+                    let what = format!("the schedule {name:?} may be in no queue or in two, so set it again");
+                    return Err(Error::with(ErrorKind::Unknown, what, error));
                 }
                 outcome => outcome?,
             };
@@ -46,9 +46,8 @@ impl ScheduleStore<'_> {
                 SetOutcome::Unclaimed => {
                     let pause = began.elapsed().min(pause_left / 4).mul_f64(rand::random());
                     pause_left -= pause;
-                    if !self.session.connection.pause_before(pause, Instant::NEVER) {
-                        break;
-                    }
+                    // A stop ends the pause, and fails the next attempt.
+                    self.session.connection.pause_before(pause, Instant::NEVER);
                 }
             }
         }

@@ -182,7 +182,7 @@ fn held_back_tasks_that_no_worker_knows_keep_their_order_until_one_is_back() {
         return redis.call('HSET', KEYS[1], name, (limit:gsub('"declared":%d+', '"declared":1000')))"#;
     assert_eq!(shop.server.command(&["EVAL", backdate, "1", "shop:queue:limits:shop"]).int(), 0);
     let cause = "No worker can see the held-back tasks of sync";
-    shop.reports("stranded", &["critical", cause, "no other limit is in use", "queue admit"]);
+    shop.reports("stranded", &["critical", cause, "no worker has a limit there", "queue admit"]);
     shop.keeps_reporting("stranded");
     assert_eq!(shop.client.stats().expect("stats").limited, 2);
 

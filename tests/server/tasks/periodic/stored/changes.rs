@@ -1,8 +1,8 @@
 //! A new timing or queue neither drops nor repeats an occurrence that has only raced with the leader.
 
 use std::process::Command;
-use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Barrier, Mutex};
 use std::thread;
 
 use harness::run;
@@ -268,7 +268,7 @@ fn forget_deletes_what_a_failed_move_has_left() -> TaskResult {
 }
 
 #[test]
-fn forget_scans_for_claims_in_steps_or_warns_that_it_may_not() -> TaskResult {
+fn forget_deletes_only_the_claims_of_a_large_hash_or_warns_that_it_may_not() -> TaskResult {
     let server = Server::start();
     let hash = "shop:queue:stored-schedules:shop";
     let fill = "for n = 1, 2000 do redis.call('HSET', KEYS[1], 'claim:' .. n, 1, 'message:' .. n, 1) end";
@@ -281,7 +281,7 @@ fn forget_scans_for_claims_in_steps_or_warns_that_it_may_not() -> TaskResult {
         client.remove_schedule("ada")?;
 
         let log = forget(&server, right);
-        assert_eq!(log.contains("+hscan"), warns, "{log}");
+        assert_eq!(log.contains("could not clean up"), warns, "{log}");
         assert_eq!(server.command(&["HLEN", hash]).int(), fields_left);
     }
     Ok(())
@@ -329,5 +329,39 @@ fn a_call_succeeds_if_only_commands_after_its_write_fail() {
         }
     });
     assert_eq!(has_succeeded, Some(true));
+    let has = |hash, field| server.command(&["HEXISTS", hash, field]).int() == 1;
+    assert!(has("shop:reports:stored-schedules:shop", "timing:ada"));
+    assert!(has("shop:queue:stored-schedules:shop", "trace:ada"), "the clean-up has failed");
+}
+
+#[test]
+fn the_outcome_is_unknown_if_the_copy_of_an_older_client_cannot_be_removed() -> TaskResult {
+    let server = Server::start();
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
+    client.set_schedule(note(), "", rarely("ada"))?;
+    let save =
+        "for _, key in ipairs(redis.call('KEYS', 'shop:queue:*')) do redis.call('COPY', key, '_' .. key) end";
+    let restore =
+        "for _, key in ipairs(redis.call('KEYS', '_*')) do redis.call('RENAME', key, key:sub(2)) end";
+    server.command(&["EVAL", save, "0"]);
+
+    // The old copy comes back just before the write, and then the new queue fails.
+    let (admin, is_written) = (Mutex::new(server.admin()), AtomicBool::new(false));
+    let proxy = command_proxy::start(&server, move |command| {
+        let has = |start: &[u8]| command.iter().any(|word| word.starts_with(start));
+        if has(b"every ") {
+            admin.lock().expect("no panic").command(&["EVAL", restore, "0"]);
+            is_written.store(true, Ordering::SeqCst);
+        } else if has(b"shop:reports") && is_written.load(Ordering::SeqCst) {
+            command.truncate(1);
+        }
+    });
+    let mover = Client::builder(proxy.url(), "shop").call_limit(CAP).connect()?;
+    let task = note().queue("reports");
+    let error = mover.set_schedule(&task, "", rarely("ada")).expect_err("the new queue fails");
+    assert_eq!((error.kind(), copies(&client).len()), (ErrorKind::Unknown, 2), "{error}");
+
+    client.set_schedule(&task, "", rarely("ada"))?;
     assert_eq!(copies(&client).len(), 1);
+    Ok(())
 }
