@@ -1,7 +1,7 @@
 //! The programs of the README and the guide run, and the docs show them verbatim.
 
 #[path = "../../../src/guide/examples"]
-mod programs {
+pub(crate) mod programs {
     pub(super) mod billing;
     pub(super) mod bulk;
     pub(super) mod callbacks;
@@ -13,7 +13,7 @@ mod programs {
     pub(super) mod periodic;
     pub(super) mod queues;
     pub(super) mod retries;
-    pub(super) mod stored_schedules;
+    pub(crate) mod stored_schedules;
     pub(super) mod tasks;
     pub(super) mod tasks_in_full;
     pub(super) mod webhooks;
@@ -93,7 +93,7 @@ fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
     let text: String = files("src/guide").chain([root.join("README.md")]).map(read).collect();
     for program in files("src/guide/examples").map(read) {
         let (about, program) = program.split_once("\nuse ").expect("a header, and then the program");
-        let program = program.replace("pub(crate) fn main()", "fn main()");
+        let program = program.replace("pub(crate) ", "");
         assert!(
             text.contains(&format!("```rust,no_run\nuse {program}```")),
             "the README or the guide differs from this program; copy it there: {about}"
