@@ -8,11 +8,14 @@ pub(crate) mod programs {
     pub(super) mod cancellation;
     pub(super) mod channels;
     pub(super) mod election;
+    pub(super) mod events;
     pub(super) mod fenced_writes;
+    pub(super) mod hooks;
     pub(super) mod inspecting;
     pub(super) mod periodic;
     pub(super) mod queues;
     pub(super) mod retries;
+    pub(super) mod select;
     pub(crate) mod stored_schedules;
     pub(super) mod tasks;
     pub(super) mod tasks_in_full;
@@ -24,6 +27,7 @@ use std::error::Error;
 use std::fs;
 use std::path::Path;
 use std::process::Stdio;
+use std::thread;
 use std::time::UNIX_EPOCH;
 
 use harness::electors::{expect_listeners, key_of};
@@ -63,12 +67,15 @@ fn run_program(name: &str) -> Result<(), Box<dyn Error>> {
         "callbacks" => programs::callbacks::main(),
         "channels" => programs::channels::main(),
         "election" => programs::election::main(),
+        "events" => programs::events::main(),
         "fenced_writes" => programs::fenced_writes::main(),
+        "hooks" => programs::hooks::main(),
         "inspecting" => programs::inspecting::main(),
         "cancellation" => programs::cancellation::main(),
         "periodic" => programs::periodic::main(),
         "queues" => programs::queues::main(),
         "retries" => programs::retries::main(),
+        "select" => programs::select::main(),
         "stored_schedules" => programs::stored_schedules::main(),
         "tasks" => programs::tasks::main(),
         "tasks_in_full" => programs::tasks_in_full::main(),
@@ -144,19 +151,28 @@ fn of_three_election_programs_one_leads_and_another_follows_a_killed_and_a_termi
     output_of(last);
 }
 
+/// Each program's clean-up takes 2 s, which is far longer than the safety margin.
 #[test]
-fn two_callback_programs_never_run_their_jobs_at_once_in_a_deploy() {
-    let server = Server::start();
-    let mut old = start("callbacks", &server.url());
-    old.prints("job started");
-    for _ in 0..2 {
-        let new = start("callbacks", &server.url());
-        expect_listeners(&mut server.admin(), &key_of("invoices"), 2);
-        old.signal(Signal::TERM);
-        new.prints("job started");
-        assert!(old.printed().contains("job stopped"), "the old job still runs");
-        output_of(std::mem::replace(&mut old, new));
-    }
+#[ignore = "slow"]
+fn the_programs_with_callbacks_and_channels_never_run_two_jobs_at_once_in_a_deploy() {
+    let deploy_twice = |name| {
+        let server = Server::start();
+        let mut old = start(name, &server.url());
+        old.prints("job started");
+        for _ in 0..2 {
+            let new = start(name, &server.url());
+            expect_listeners(&mut server.admin(), &key_of("invoices"), 2);
+            old.signal(Signal::TERM);
+            new.prints("job started");
+            assert!(old.printed().contains("job stopped"), "{name}: the old job still runs");
+            output_of(std::mem::replace(&mut old, new));
+        }
+    };
+    thread::scope(|scope| {
+        for name in ["callbacks", "hooks", "select", "events"] {
+            scope.spawn(move || deploy_twice(name));
+        }
+    });
 }
 
 #[test]

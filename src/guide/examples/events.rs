@@ -1,0 +1,51 @@
+//! The guide's program that starts and stops its job as the elector's events arrive.
+
+#![allow(clippy::print_stdout, reason = "an example prints")]
+
+use std::{sync::mpsc, thread, time::Duration};
+use taskrunner::election::{Elector, Event, ReleaseGuard};
+
+/// Stands for something that you start and stop, such as a consumer or a server.
+struct Job {
+    _guard: ReleaseGuard, // Keeps the lease until `drop` has returned.
+}
+
+impl Job {
+    fn start(guard: ReleaseGuard) -> Self {
+        println!("job started");
+        Self { _guard: guard }
+    }
+}
+
+impl Drop for Job {
+    fn drop(&mut self) {
+        thread::sleep(Duration::from_secs(2)); // Stands for your clean-up.
+        println!("job stopped");
+    }
+}
+
+fn watch(elector: &Elector) {
+    let mut job = None;
+    for event in elector.events() {
+        match event {
+            // There is no guard, and so no job, if the term has already ended.
+            Event::Promoted(leadership) => job = leadership.hold_release().ok().map(Job::start),
+            Event::Demoted(_) | Event::Missed { .. } => drop(job.take()),
+            Event::Error(error) => println!("election error: {error}"),
+            _ => {}
+        }
+    }
+}
+
+pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
+    env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
+    let (signal, signals) = mpsc::channel();
+    ctrlc::set_handler(move || _ = signal.send(()))?;
+    let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
+    let elector = Elector::builder(&url, "invoices").start()?;
+    thread::scope(|scope| {
+        scope.spawn(|| watch(&elector));
+        signals.recv()?;
+        Ok(elector.stop()?) // Disconnects the channel, which ends that thread.
+    })
+}
