@@ -15,7 +15,7 @@ pages! {
     callbacks command_line command_reference crontab dashboard design dispatching early_builds election
     election_reference every failover fenced_writes from_go glossary guarantees inspecting keys library
     lifecycle monitoring options performance periodic problems production rate_limits redis replacing_your_lock
-    schedulers shards strict tasks testing unique upgrading workers workflows
+    schedule_reference schedulers shards strict tasks testing unique upgrading workers workflows
 }
 
 // Released paths whose pages are sections of others.

@@ -33,6 +33,7 @@ use std::time::UNIX_EPOCH;
 use harness::electors::{expect_listeners, key_of};
 use harness::{CAP, Process, Proxy, Server, eventually, test_command, wait_until};
 use rustix::process::Signal;
+use taskrunner::runner::Client;
 
 /// Names the program that a process of this binary must run.
 const VARIABLE: &str = "TASKRUNNER_TEST_EXAMPLE";
@@ -278,7 +279,15 @@ fn the_cancellation_program_cancels_a_failed_and_a_running_task() {
 
 #[test]
 fn the_periodic_program_runs_one_schedule_on_time_and_one_by_hand() {
-    run_until("periodic", &Server::start().url(), &["a report on stock\n", "a report on sales\n"]);
+    let server = Server::start();
+    let program = start("periodic", &server.url());
+    program.prints("a report on stock\n");
+
+    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect().expect("a client");
+    wait_until(|| client.run_schedule("nightly").is_ok());
+    program.prints("a report on sales\n");
+    program.signal(Signal::TERM);
+    output_of(program);
 }
 
 #[test]
