@@ -31,8 +31,6 @@ fn work(url: &str) -> Result<TaskRunner, taskrunner::runner::Error> {
         .workers(10)
         .task(mail(), send)
         .on_error(|error| eprintln!("tasks: {error}"))
-        .on_long_queue(Duration::from_secs(30), |_| eprintln!("the queue is backing up"))
-        .election(|elector| elector.ttl(Duration::from_secs(5)))
         .start()
 }
 
