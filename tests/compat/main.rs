@@ -37,4 +37,5 @@ frozen! {
     release_0_1_4
     release_0_1_5
     release_0_1_6
+    release_0_1_7
 }

@@ -53,6 +53,14 @@ impl Fixture {
         self.load_as_written_at(UNIX_EPOCH + Duration::from_secs((today - 2) * day + recorded % day))
     }
 
+    /// Dates the data so that the [time](Loaded::time) with this name has just passed, however long the writer went on.
+    pub(super) fn load_just_after(self, name: &str) -> Loaded {
+        let now = SystemTime::now();
+        let age = now.duration_since(self.load_as_written_at(now).time(name)).expect("it precedes the dump");
+        // The loader rounds to seconds.
+        self.load_as_written_at(SystemTime::now() + age - Duration::from_secs(2))
+    }
+
     pub(super) fn load_as_written_at(self, time: SystemTime) -> Loaded {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (server, scheme) =
@@ -100,6 +108,11 @@ impl Loaded {
     /// The id or text that the writer has left under this name.
     pub(super) fn id(&self, name: &str) -> String {
         self.server.command(&["HGET", super::tasks::IDS, name]).text().to_owned()
+    }
+
+    /// The time that the writer has left under this name.
+    pub(super) fn time(&self, name: &str) -> SystemTime {
+        UNIX_EPOCH + Duration::from_millis(self.id(name).parse().expect("Unix ms"))
     }
 
     /// Waits until the group has such a problem.

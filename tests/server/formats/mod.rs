@@ -12,10 +12,13 @@ mod instance;
 mod jobs;
 mod limits;
 mod lockouts;
+mod moves;
 mod outcomes;
+mod prefixes;
 mod queue;
 mod queues;
 mod readme;
+mod rejections;
 mod schedules;
 mod stuck;
 #[path = "../../fixtures/writer/tasks.rs"]
@@ -126,5 +129,12 @@ formats! {
         schedules::stored_schedules_are_listed_and_can_be_changed,
         schedules::stored_schedules_follow_their_policy_for_missed_times,
         schedules::what_was_due_on_a_full_server_counts_as_missed,
+    ]
+    format_12 = 12 [
+        moves::a_repeated_move_continues_from_its_trace_and_clears_its_claim,
+        moves::a_removal_deletes_the_claims_and_traces_of_failed_moves,
+        prefixes::leases_under_a_prefix_are_respected_and_the_next_token_is_greater,
+        prefixes::groups_under_a_prefix_are_listed_and_keep_their_runs,
+        rejections::rejected_terms_are_still_a_problem_and_their_count_continues,
     ]
 }

@@ -1,7 +1,7 @@
 //! Stored schedules. Each has its name as its payload.
 
 use std::iter;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
 
 use crossbeam_channel::{Receiver, unbounded};
 use harness::electors::{key_of, term_of};
@@ -74,19 +74,13 @@ pub(super) fn stored_schedules_follow_their_policy_for_missed_times(fixture: Fix
 }
 
 pub(super) fn what_was_due_on_a_full_server_counts_as_missed(fixture: Fixture) {
-    let stopped_at =
-        |redis: &Loaded| UNIX_EPOCH + Duration::from_millis(redis.id("full until").parse().expect("ms"));
-    // The record counts for a minute, and the writer has made it long before its dump.
-    let now = SystemTime::now();
-    let age = now.duration_since(stopped_at(&fixture.load_as_written_at(now))).expect("it precedes the dump");
-
     for is_recorded in [true, false] {
-        // The loader rounds to seconds, and the stop must lie in the past.
-        let redis = fixture.load_as_written_at(SystemTime::now() + age - Duration::from_secs(2));
+        // The record counts for a minute.
+        let redis = fixture.load_just_after("full until");
         if !is_recorded {
             assert_eq!(redis.server.command(&["HDEL", &term_of(&key_of("full")), "full"]).int(), 1);
         }
-        let left = next_due(&redis, "full", "tick")..stopped_at(&redis);
+        let left = next_due(&redis, "full", "tick")..redis.time("full until");
 
         let (_runner, runs) = start(&redis, "full", [Task::new("tick")]);
         let dues = iter::repeat_with(|| runs.recv_timeout(CAP).expect("a run").1);
