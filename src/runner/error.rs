@@ -18,6 +18,8 @@ struct ErrorData {
     kind: ErrorKind,
     message: String,
     source: Option<Box<dyn StdError + Send + Sync>>,
+    /// Printed after the causes.
+    advice: Option<String>,
 }
 
 /// What a caller can do about an [`Error`].
@@ -28,6 +30,8 @@ pub enum ErrorKind {
     Transient,
     /// No reply came in time, so the command may have been carried out or may still be; or too few replicas
     /// [confirmed](super::ClientBuilder::wait_for_replicas) a task. Trying again may do it twice.
+    ///
+    /// A change of a stored schedule that fails halfway has this kind too. It is safe to repeat.
     Unknown,
     /// An option, the URL, a password, a missing right, a key's type or the server's size limit. It stays until somebody
     /// changes it.
@@ -63,7 +67,7 @@ impl Error {
     }
 
     pub(crate) fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
-        Self(Arc::new(ErrorData { kind, message: message.into(), source: None }))
+        Self(Arc::new(ErrorData { kind, message: message.into(), source: None, advice: None }))
     }
 
     pub(crate) fn with(
@@ -71,7 +75,12 @@ impl Error {
         message: impl Into<String>,
         source: impl StdError + Send + Sync + 'static,
     ) -> Self {
-        Self(Arc::new(ErrorData { kind, message: message.into(), source: Some(Box::new(source)) }))
+        Self(Arc::new(ErrorData {
+            kind,
+            message: message.into(),
+            source: Some(Box::new(source)),
+            advice: None,
+        }))
     }
 
     /// A call of the server that failed. `action` continues the sentence "could not".
@@ -103,6 +112,15 @@ impl Error {
     pub(crate) fn and(mut self, consequence: &str) -> Self {
         if let Some(data) = Arc::get_mut(&mut self.0) {
             data.message.push_str(consequence);
+        }
+        self
+    }
+
+    /// Turns the error of one step into that of a call which is half done. Only for an error that was not cloned yet.
+    pub(crate) fn half_done(mut self, kind: ErrorKind, advice: String) -> Self {
+        if let Some(data) = Arc::get_mut(&mut self.0) {
+            data.kind = kind;
+            data.advice = Some(advice);
         }
         self
     }
@@ -146,7 +164,11 @@ impl fmt::Display for Error {
             ErrorKind::Failed | ErrorKind::Panicked | ErrorKind::Payload => self.0.message.as_str().into(),
             _ => abridged(&self.0.message, MAX_MESSAGE_CHARS),
         };
-        f.write_str(&with_causes(&message, self.source()))
+        f.write_str(&with_causes(&message, self.source()))?;
+        match &self.0.advice {
+            Some(advice) => write!(f, "; {}", abridged(advice, MAX_MESSAGE_CHARS)),
+            None => Ok(()),
+        }
     }
 }
 

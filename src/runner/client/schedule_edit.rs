@@ -5,6 +5,7 @@ use std::time::SystemTime;
 use serde_json::value::RawValue;
 
 use super::handle::Client;
+use crate::base::log;
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, DeclaredSchedule, ScheduleInfo, TaskMessage};
 use crate::runner::store::is_denied;
@@ -90,8 +91,22 @@ impl Client {
             after.clone_from(&last.name);
 
             let names = Vec::from_iter(page.iter().map(|schedule| schedule.name.as_str()));
+            // This comes first, since a repeat after an error would not find the names.
+            self.clear_traces(&names)?;
             removed += self.with_session(|session| session.schedules().remove_stored(&names, 0))? as u64;
             progress(removed);
         }
+    }
+
+    /// Deletes what failed moves of these schedules have left in other queues. A removal does not depend on those queues.
+    fn clear_traces(&self, names: &[&str]) -> Result<(), Error> {
+        let failures = self.with_session(|session| Ok(session.schedules().clear_traces_elsewhere(names)))?;
+        // A user of one queue needs no permission for the others.
+        if let Some(error) = failures.into_iter().find(|error| !is_denied(error)) {
+            log::warn!(
+                "{error}; wait a minute before you set a removed schedule again, or it may repeat a run"
+            );
+        }
+        Ok(())
     }
 }

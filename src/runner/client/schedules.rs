@@ -32,7 +32,8 @@ impl Client {
     /// # Errors
     ///
     /// [`Permanent`](ErrorKind::Permanent) if the schedule is invalid, its name has more than 512 bytes, its message has more than
-    /// 64 KiB, or a runner declares its name. Otherwise those of [`dispatch`](Self::dispatch).
+    /// 64 KiB, or a runner declares its name. Otherwise those of [`dispatch`](Self::dispatch). Once a move has taken the schedule
+    /// out of its old queue, a transient failure has the kind [`Unknown`](ErrorKind::Unknown).
     pub fn set_schedule(
         &self,
         task: impl Into<AnyTask>,
@@ -60,7 +61,7 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`cancel_delayed`](Self::cancel_delayed); [`Permanent`](ErrorKind::Permanent) if the schedule is not stored,
-    /// but declared by a runner.
+    /// but declared by a runner. A transient failure halfway has the kind [`Unknown`](ErrorKind::Unknown); repeat the call.
     pub fn remove_schedule(&self, name: &str) -> Result<bool, Error> {
         self.backend().remove_schedule(name)
     }

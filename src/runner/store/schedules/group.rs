@@ -20,6 +20,31 @@ const MAX_ATTEMPTS: usize = 100;
 /// How long all pauses between those attempts may take together.
 const MAX_TOTAL_PAUSE: Duration = Duration::from_secs(4);
 
+/// Whether a call may have taken its schedule out of a queue. From then on, its errors must not say that nothing was done.
+#[derive(Default)]
+pub(super) struct Removals {
+    has_any: bool,
+}
+
+impl Removals {
+    /// Notes how many schedules a step has removed.
+    pub(super) fn note(&mut self, removed: Result<usize, &Error>) {
+        self.has_any |= match removed {
+            Ok(count) => count > 0,
+            Err(error) => error.kind() == ErrorKind::Unknown,
+        };
+    }
+
+    /// Adds the advice if the call is half done. A permanent error keeps its kind, since a repeat alone does not help.
+    fn explain(&self, error: Error, advice: String) -> Error {
+        match error.kind() {
+            _ if !self.has_any => error,
+            ErrorKind::Transient => error.half_done(ErrorKind::Unknown, advice),
+            kind => error.half_done(kind, advice),
+        }
+    }
+}
+
 impl ScheduleStore<'_> {
     /// Stores a schedule in this queue, in place of any stored one with its name.
     pub(crate) fn set_in_group(&mut self, schedule: &DeclaredSchedule, replicas: u32) -> Result<(), Error> {
@@ -27,13 +52,19 @@ impl ScheduleStore<'_> {
         let began = Instant::now();
         let mut pause_left = MAX_TOTAL_PAUSE;
         let mut has_looked_again = false;
+        let mut removals = Removals::default();
         for _ in 0..MAX_ATTEMPTS {
-            let outcome = match self.set_once(schedule, replicas) {
+            let outcome = match self.set_once(schedule, replicas, &mut removals) {
+                Ok(outcome) => outcome,
                 Err(error) if has_looked_again => {
-                    let what = format!("the schedule {name:?} may be in no queue or in two, so set it again");
-                    return Err(Error::with(ErrorKind::Unknown, what, error));
+                    let advice =
+                        format!("the schedule {name:?} may be in no queue or in two, so set it again");
+                    return Err(error.half_done(ErrorKind::Unknown, advice));
                 }
-                outcome => outcome?,
+                Err(error) => {
+                    let advice = format!("the schedule {name:?} may be in no queue, so set it again");
+                    return Err(removals.explain(error, advice));
+                }
             };
             match outcome {
                 // A client before 0.1.7 needs no claim, and may have added a copy. With more than one look, newer clients
@@ -57,7 +88,12 @@ impl ScheduleStore<'_> {
         Err(Error::new(ErrorKind::Unknown, what))
     }
 
-    fn set_once(&mut self, schedule: &DeclaredSchedule, replicas: u32) -> Result<SetOutcome, Error> {
+    fn set_once(
+        &mut self,
+        schedule: &DeclaredSchedule,
+        replicas: u32,
+        removals: &mut Removals,
+    ) -> Result<SetOutcome, Error> {
         let name = schedule.name.as_str();
         // The leader looks only at registered queues.
         let registry = self.session.registry().ensure_registered()?;
@@ -70,7 +106,7 @@ impl ScheduleStore<'_> {
         if here.is_some() && elsewhere.is_empty() {
             self.write_stored(schedule, here, None, replicas)
         } else {
-            self.add_here(schedule, here, elsewhere, replicas)
+            self.add_here(schedule, here, elsewhere, replicas, removals)
         }
     }
 
@@ -88,18 +124,36 @@ impl ScheduleStore<'_> {
 
     /// Removes the stored schedule with this name, and returns whether there was one. Fails if there is only a declared one.
     pub(crate) fn remove_from_group(&mut self, name: &str, replicas: u32) -> Result<bool, Error> {
+        let mut removals = Removals::default();
+        self.remove_everywhere(name, replicas, &mut removals).map_err(|error| {
+            removals.explain(error, format!("parts of the schedule {name:?} may be left, so remove it again"))
+        })
+    }
+
+    fn remove_everywhere(
+        &mut self,
+        name: &str,
+        replicas: u32,
+        removals: &mut Removals,
+    ) -> Result<bool, Error> {
+        let mut remove_from = |queue: &mut ScheduleStore<'_>| {
+            let removed = queue.remove_stored(&[name], replicas);
+            removals.note(removed.as_ref().copied());
+            removed
+        };
+
         // A failure in this queue must not leave it running in another.
-        let removed_here = self.remove_stored(&[name], replicas);
+        let removed_here = remove_from(self);
         let registry = self.session.registry().read()?;
         let elsewhere = self.find_elsewhere(&registry, name)?;
         let mut removed = 0;
         // A declared schedule can hide a stored one.
         for (queue, _) in &elsewhere {
-            removed += self.session.for_queue(queue).schedules().remove_stored(&[name], replicas)?;
+            removed += remove_from(&mut self.session.for_queue(queue).schedules())?;
         }
         // A move may be under way, or have failed.
         for queue in self.further_queues_with(&registry, name, &elsewhere)? {
-            removed += self.session.for_queue(&queue).schedules().remove_stored(&[name], replicas)?;
+            removed += remove_from(&mut self.session.for_queue(&queue).schedules())?;
         }
         if removed_here? + removed > 0 {
             return Ok(true);

@@ -10,10 +10,14 @@
 //! again. Nobody waits for a claim, so a client that dies holds up no other. But if it dies or fails between steps 2 and 3, the
 //! schedule is in no queue. It stops until the next client sets it, and then continues from the trace.
 //!
+//! A client that fails after its write in step 3 leaves a stale trace. A new schedule of that name would continue from it, and
+//! repeat occurrences. So each removal deletes the name's traces in all queues.
+//!
 //! A trace is `<claim> <done> <version> <paused: 1 or 0> <timing>`.
 
 use redis::{Value, cmd};
 
+use super::group::Removals;
 use super::replaced::ReplacedSchedule;
 use super::stored::{SetOutcome, name_is_declared};
 use super::{ScheduleStore, not_read};
@@ -35,6 +39,7 @@ impl ScheduleStore<'_> {
         here: Option<ReplacedSchedule>,
         elsewhere: Vec<(QueueStore, ScheduleRecord)>,
         replicas: u32,
+        removals: &mut Removals,
     ) -> Result<SetOutcome, Error> {
         let name = schedule.name.as_str();
         let (claim, own_trace) = self.claim(name)?;
@@ -44,7 +49,7 @@ impl ScheduleStore<'_> {
         let further = self.further_queues_with(&registry, name, &elsewhere)?;
         let mut traces = Vec::new();
         for queue in elsewhere.into_iter().map(|(queue, _)| queue).chain(further) {
-            let trace = self.session.for_queue(&queue).schedules().take_stored(name, &claim)?;
+            let trace = self.session.for_queue(&queue).schedules().take_stored(name, &claim, removals)?;
             traces.extend(trace.map(|trace| (queue, trace)));
         }
 
@@ -76,6 +81,24 @@ impl ScheduleStore<'_> {
             Ok(values.into_iter().find(|value| *value != Value::Nil))
         })?;
         Ok(found.into_iter().map(|(queue, _)| queue).collect())
+    }
+
+    /// Deletes these names' traces in the other queues. Returns the failures, since one broken queue must not hold up the others.
+    #[cfg(feature = "cli")]
+    pub(crate) fn clear_traces_elsewhere(&mut self, names: &[&str]) -> Vec<Error> {
+        let fields = Vec::from_iter(names.iter().map(|name| format!("trace:{name}")));
+        let registry = self.session.registry().read();
+        let failures = registry.and_then(|registry| {
+            self.search_other_queues(&registry, |other| {
+                let key = other.session.keys.stored_schedules();
+                let reply = other.session.send(&key, cmd("HDEL").arg(&key).arg(&fields));
+                Ok(reply.err().map(|error| Error::call(format!("clean up {key:?}"), error)))
+            })
+        });
+        match failures {
+            Ok(failures) => failures.into_iter().map(|(_, error)| error).collect(),
+            Err(error) => vec![error],
+        }
     }
 
     /// Returns the claim, and the name's trace in this queue. Fails if this queue would refuse the schedule.

@@ -13,6 +13,7 @@
 
 use redis::Value;
 
+use super::group::Removals;
 use super::replaced::ReplacedSchedule;
 use super::{SCHEDULES_PER_CALL, ScheduleStore, not_read, parse_missed};
 use crate::lua::constants::NEVER_DUE_SCORE;
@@ -94,9 +95,16 @@ impl ScheduleStore<'_> {
     }
 
     /// Removes a stored schedule for the move with this claim. Returns the name's trace in this queue.
-    pub(super) fn take_stored(&mut self, name: &str, claim: &str) -> Result<Option<String>, Error> {
+    pub(super) fn take_stored(
+        &mut self,
+        name: &str,
+        claim: &str,
+        removals: &mut Removals,
+    ) -> Result<Option<String>, Error> {
         // A wait that failed here would leave the schedule in neither queue.
-        Ok(self.send_removal(&[name], claim, 0)?.1)
+        let taken = self.send_removal(&[name], claim, 0);
+        removals.note(taken.as_ref().map(|(count, _)| *count));
+        taken.map(|(_, trace)| trace)
     }
 
     /// Gives later scores to stored schedules, by name, which [`read_stored_due`](Self::read_stored_due) has returned for `now`.

@@ -1,6 +1,7 @@
 //! Schedules that a client sets, and that no instance declares.
 
 mod changes;
+mod failures;
 mod losses;
 mod recipe;
 

@@ -360,6 +360,7 @@ fn the_outcome_is_unknown_if_the_copy_of_an_older_client_cannot_be_removed() -> 
     let task = note().queue("reports");
     let error = mover.set_schedule(&task, "", rarely("ada")).expect_err("the new queue fails");
     assert_eq!((error.kind(), copies(&client).len()), (ErrorKind::Unknown, 2), "{error}");
+    assert!(error.to_string().ends_with("set it again"), "{error}");
 
     client.set_schedule(&task, "", rarely("ada"))?;
     assert_eq!(copies(&client).len(), 1);
