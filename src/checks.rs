@@ -27,12 +27,12 @@ const EVICTION_ADVICE: &str = "set maxmemory-policy to noeviction, also in the c
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Finding {
-    /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence`, `replicas`, `min_replicas`, `quorum` or
-    /// `memory`. Later versions may have others.
+    /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence`, `replicas`, `min_replicas`, `quorum`,
+    /// `memory` or `sentinels`. Later versions may have others.
     pub subject: &'static str,
     /// How it is on this server.
     pub text: String,
-    /// What to do about it. `None` if all is well.
+    /// What to do about it. `None` if all is well, and for an unavailable Sentinel, since another one has answered.
     pub advice: Option<String>,
 }
 
@@ -158,6 +158,8 @@ impl RedisStore {
             Some(finding) => findings.push(finding),
             None => findings.extend(judge_for(self, &mut probe, &group, &info, &deadline)),
         }
+        findings
+            .extend(self.endpoint().absent_sentinels().iter().map(|text| Finding::good("sentinels", text)));
         adjust(&info, &mut findings);
         Ok(findings)
     }

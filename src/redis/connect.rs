@@ -3,11 +3,14 @@
 pub(super) mod handshake;
 pub(super) mod login;
 pub(super) mod lookup;
+mod sentinel;
 
+#[cfg(feature = "tls")]
+use std::io;
+use std::mem;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{io, mem};
 
 use self::handshake::Handshake;
 use self::login::LoginHandle;
@@ -18,8 +21,6 @@ use super::call::digests::SentScripts;
 use super::deadline::Deadline;
 use super::endpoint::cluster::ClusterMap;
 use super::endpoint::poller::Poller;
-use super::endpoint::primary::{PrimaryCandidate, Vote};
-use super::endpoint::sentinel::Sentinels;
 use super::endpoint::server::{Address, Credentials, Server};
 use super::endpoint::{Endpoint, Topology};
 #[cfg(feature = "tls")]
@@ -41,12 +42,6 @@ const NODE_PARTS: usize = 2;
 /// The longest reply that is read during the handshake, in bytes.
 const LONGEST_GREETING: usize = 64 << 10;
 
-/// How long one poll of a Sentinel may take, connecting included.
-const POLL_LIMIT: Duration = Duration::from_secs(2);
-
-/// The pause after a poll that failed.
-const POLL_BACKOFF: Duration = Duration::from_secs(1);
-
 /// How long an open connection is used before its host name is looked up again.
 const NAME_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -67,7 +62,7 @@ pub(super) struct Connector {
     /// Which node of a cluster is tried next, if any one will do.
     pub(super) next_node: usize,
     pub(super) shared: Arc<Shared>,
-    /// Keeps the Sentinels polled, from the first connection on.
+    /// Keeps the Sentinels polled, from the first attempt to connect.
     pollers: Option<Arc<Vec<Poller>>>,
 }
 
@@ -120,7 +115,10 @@ impl Connected {
 
 impl Connector {
     pub(super) fn new(endpoint: Endpoint, usage: &'static Usage) -> Self {
-        let lookups = Lookups::default();
+        Self::with_lookups(endpoint, usage, Lookups::default())
+    }
+
+    fn with_lookups(endpoint: Endpoint, usage: &'static Usage, lookups: Lookups) -> Self {
         let shared = Shared {
             names: Names::new(endpoint.resolver.clone(), &lookups),
             checked_names: Names::new(endpoint.resolver.clone(), &Lookups::default()),
@@ -143,14 +141,7 @@ impl Connector {
             (Some(node), _) => self.connect_to(node, NODE_PARTS, deadline),
             (None, Topology::Server) => self.connect_to(&self.endpoint.server.address, 1, deadline),
             (None, Topology::Cluster(map)) => self.connect_to_any(&map, deadline),
-            (None, Topology::Sentinel(sentinels)) => {
-                let connected = self.connect_by_sentinels(&sentinels, deadline)?;
-                let pollers = sentinels.pollers(|number| self.start_poller(&sentinels, number));
-                self.pollers = Some(pollers.map_err(|error| {
-                    CallError::not_sent("could not start a thread to poll the Sentinels").with_source(error)
-                })?);
-                Ok(connected)
-            }
+            (None, Topology::Sentinel(sentinels)) => self.connect_by_sentinels(&sentinels, deadline),
         }
     }
 
@@ -354,88 +345,6 @@ impl Connector {
         // Silent nodes leave little time for the later ones, so the next search begins with those.
         self.next_node = self.next_node.min(first.saturating_add(SEARCH_PARTS));
         Err(failure.unwrap_or_else(|| CallError::not_sent("no node of the cluster is known")))
-    }
-
-    /// Connects to a server that Sentinels call the primary, and that calls itself one.
-    ///
-    /// For some seconds after a failover some Sentinels still name the old primary, which may be back and believe in
-    /// itself. So all are asked, and the server of the newest configuration comes first. They are asked again after each
-    /// connection, for another server may have been promoted meanwhile. A server that failed is not tried again.
-    fn connect_by_sentinels(
-        &self,
-        sentinels: &Sentinels,
-        deadline: &Deadline,
-    ) -> Result<Connected, CallError> {
-        let mut failed = Vec::new();
-        let mut connected = None::<Connected>;
-        let mut server_error = None;
-        // Enough rounds for each Sentinel to name another server, plus one for a promotion and one to confirm it.
-        for _ in 0..sentinels.len() + 2 {
-            let (mut candidates, sentinel_error) = sentinels
-                .ask_all(deadline, |sentinel, primary, deadline| {
-                    self.ask_sentinel(sentinel, primary, &mut None, deadline)
-                });
-            candidates.retain(|it| !failed.contains(&it.address));
-            let Some(PrimaryCandidate { address, .. }) = candidates.first() else {
-                return Err(server_error.or(sentinel_error).expect("a server or a Sentinel has failed"));
-            };
-            if let Some(connected) = connected.take().filter(|connected| connected.address == *address) {
-                return Ok(connected);
-            }
-            // An equal share for each candidate, and one for asking again.
-            match self.connect_to(address, candidates.len() + 1, deadline) {
-                Ok(mut new) => {
-                    // Before the Sentinels confirm it, so that no later announcement is missed.
-                    sentinels.track(address, new.stream.closer());
-                    connected = Some(new);
-                }
-                Err(error) => {
-                    failed.push(address.clone());
-                    server_error = more_useful(server_error, error);
-                }
-            }
-        }
-        Err(server_error.unwrap_or_else(|| {
-            CallError::not_sent("the Sentinels name another server as the primary each time they are asked")
-        }))
-    }
-
-    /// Asks a Sentinel for the primary, over the `kept` connection if that still works. A new connection is left there.
-    fn ask_sentinel(
-        &self,
-        sentinel: &Server,
-        primary: &str,
-        kept: &mut Option<Stream>,
-        deadline: &Deadline,
-    ) -> Result<Vote, CallError> {
-        if let Some(stream) = kept.take() {
-            let deadline = deadline.share(2);
-            let mut handshake = self.handshake(sentinel, stream, &deadline);
-            if let Ok(vote) = handshake.ask_again(primary) {
-                *kept = Some(handshake.stream);
-                return Ok(vote);
-            }
-        }
-        let (vote, stream) = self.open(&sentinel.address, sentinel.tls, deadline, |stream, deadline| {
-            let mut handshake = self.handshake(sentinel, stream, deadline);
-            Ok((handshake.ask(primary)?, handshake.stream))
-        })?;
-        *kept = Some(stream);
-        Ok(vote)
-    }
-
-    /// Starts polling the Sentinel with this number.
-    fn start_poller(&self, sentinels: &Arc<Sentinels>, number: usize) -> io::Result<Poller> {
-        let connector = Self::new(self.endpoint.clone(), self.usage);
-        let sentinels = Arc::clone(sentinels);
-        let interval = self.endpoint.poll_interval;
-        let mut kept = None;
-        Poller::start("tr-sentinel", interval, move |end| {
-            let vote = sentinels.ask_one(number, &end.at_most(POLL_LIMIT), |sentinel, primary, deadline| {
-                connector.ask_sentinel(sentinel, primary, &mut kept, deadline)
-            });
-            if vote.is_ok() { interval } else { POLL_BACKOFF }
-        })
     }
 
     /// Connects to the addresses of a server in turn, until `use_it` succeeds with one.

@@ -85,6 +85,13 @@ impl Deadline {
         self.wait(Some((fd.as_fd(), Interest::Read)))
     }
 
+    /// Waits until this waker is woken, which must not be the deadline's own.
+    pub(super) fn wait_for(&self, waker: &Waker) -> io::Result<()> {
+        self.wait(waker.0.as_ref().map(|ends| (ends.woken.as_fd(), Interest::Read)))?;
+        waker.reset();
+        Ok(())
+    }
+
     /// Waits for this long. The error is that the deadline came first.
     pub(crate) fn pause(&self, pause: Duration) -> io::Result<()> {
         self.at_most(pause).wait(None).ok();

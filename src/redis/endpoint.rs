@@ -172,7 +172,15 @@ impl Endpoint {
     }
 
     pub(crate) fn with_resolver(self, resolver: Resolver) -> Self {
-        Self { resolver, ..self }
+        Self { resolver, ..self }.with_own_pollers()
+    }
+
+    /// Stops sharing pollers with earlier clones, which reach the Sentinels with other settings.
+    fn with_own_pollers(mut self) -> Self {
+        if let Topology::Sentinel(sentinels) = &mut self.topology {
+            *sentinels = Arc::new(Sentinels::new(sentinels.servers.clone(), sentinels.primary.clone()));
+        }
+        self
     }
 
     /// Encrypts the connections to servers, whether or not the URL asks for it; those to Sentinels only if it does.
@@ -181,7 +189,7 @@ impl Endpoint {
         self.tls = tls;
         self.server.tls = true;
         self.has_warned_of_opt_out = Arc::default();
-        self
+        self.with_own_pollers()
     }
 
     /// How to check the certificate of this server. Trusted certificates override the URL's opt-out, which is logged once.
@@ -205,7 +213,7 @@ impl Endpoint {
         let named = match &self.topology {
             Topology::Server => vec![&self.server.address],
             Topology::Cluster(map) => map.seeds.iter().collect(),
-            Topology::Sentinel(sentinels) => sentinels.addresses().collect(),
+            Topology::Sentinel(sentinels) => sentinels.servers.iter().map(|it| &it.address).collect(),
         };
         let hosts = named.into_iter().filter_map(|address| match address {
             Address::Tcp { host, .. } => Some(host.as_str()),
@@ -228,6 +236,14 @@ impl Endpoint {
         match &self.topology {
             Topology::Sentinel(sentinels) => format!("{address}/{}/{database}", sentinels.primary),
             Topology::Server | Topology::Cluster(_) => format!("{address}/{database}"),
+        }
+    }
+
+    /// A message for each Sentinel that failed or was silent when it was last asked.
+    pub(crate) fn absent_sentinels(&self) -> Vec<String> {
+        match &self.topology {
+            Topology::Sentinel(sentinels) => sentinels.absences(),
+            Topology::Server | Topology::Cluster(_) => Vec::new(),
         }
     }
 

@@ -14,6 +14,9 @@ use crate::base::with_causes;
 pub(super) const TOO_LARGE: &str =
     "it is too large for this server; send less, or raise proto-max-bulk-len and client-query-buffer-limit";
 
+/// The end of an error about a refused connection.
+const NO_SERVER: &str = "; does a Redis server run there?";
+
 /// What may have happened to a command that failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -107,6 +110,11 @@ impl CallError {
 
     pub(super) fn with_login_refused(self, is_login_refused: bool) -> Self {
         Self { is_login_refused, ..self }
+    }
+
+    /// Drops the hint that does not fit a Sentinel.
+    pub(super) fn at_sentinel(self) -> Self {
+        Self { message: self.message.trim_end_matches(NO_SERVER).into(), ..self }
     }
 
     /// Notes the key of a call to a cluster, if the call has not reached that key's node.
@@ -207,9 +215,7 @@ pub(super) fn failed(
         io::ErrorKind::UnexpectedEof => {
             new(format!("{doing} {address} failed: the server closed the connection"))
         }
-        io::ErrorKind::ConnectionRefused => {
-            new(format!("{doing} {address} was refused; does a Redis server run there?"))
-        }
+        io::ErrorKind::ConnectionRefused => new(format!("{doing} {address} was refused{NO_SERVER}")),
         _ if Misconfigured::is(&error) => {
             CallError::new(outcome, ErrorClass::Permanent, format!("{doing} {address} failed"))
                 .with_source(error)

@@ -32,8 +32,10 @@ pub(crate) fn run(options: &CheckOptions) -> Result<ExitCode, CliError> {
     };
     match &options.group {
         Some(group) => problems += print_lease(group, mem::take(&mut found), options.format)?,
-        // These name the refused command, which a script's error may not.
-        None => found.retain(|finding| finding.subject == "rights" && finding.advice.is_some()),
+        // Findings about rights name the refused command, which a script's error may not.
+        None => found.retain(|finding| {
+            finding.subject == "sentinels" || (finding.subject == "rights" && finding.advice.is_some())
+        }),
     }
     if options.tasks {
         match trial::run(&store, &scratch, start) {
@@ -79,6 +81,7 @@ fn trial_text(group: &str, found: &[Finding], layout: Layout) -> Vec<String> {
     let mut lines = vec![format!("tried the task queue in scratch group {group}")];
     for finding in found {
         let verdict = match finding.advice {
+            None if finding.subject == "sentinels" => "note",
             None => "ok",
             Some(_) if finding.text == trial::NOT_TRIED => "-",
             Some(_) => "FAILED",

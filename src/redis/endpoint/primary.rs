@@ -6,7 +6,6 @@
 use std::cmp::Reverse;
 
 use super::server::Address;
-use crate::base::Instant;
 use crate::redis::wire::stream::Closer;
 
 /// The server that one Sentinel calls the primary, and the epoch of that configuration.
@@ -28,30 +27,17 @@ impl PrimaryCandidate {
     }
 }
 
-/// The servers that these votes name, the most credible first: by epoch, then by votes, then in the votes' order.
-pub(in crate::redis) fn candidates<'a>(votes: impl IntoIterator<Item = &'a Vote>) -> Vec<PrimaryCandidate> {
-    let mut candidates = Vec::<PrimaryCandidate>::new();
-    for (address, epoch) in votes {
-        match candidates.iter_mut().find(|it| it.address == *address) {
-            Some(it) => (it.epoch, it.votes) = (it.epoch.max(*epoch), it.votes + 1),
-            None => candidates.push(PrimaryCandidate { address: address.clone(), epoch: *epoch, votes: 1 }),
-        }
-    }
-    candidates.sort_by_key(|it| Reverse(it.rank()));
-    candidates
-}
-
 /// Closes the connections to a server once the Sentinels prefer another one.
 #[derive(Debug)]
 pub(in crate::redis) struct PrimaryTracker {
-    /// For each Sentinel: when it was last asked, and its vote if it answered.
-    votes: Vec<(Instant, Option<Vote>)>,
+    /// For each Sentinel: its vote, if it answered when it was last asked.
+    votes: Vec<Option<Vote>>,
     connections: Vec<(Address, Closer)>,
 }
 
 impl PrimaryTracker {
     pub(in crate::redis) fn new(sentinels: usize) -> Self {
-        Self { votes: vec![(Instant::from_nanos(0), None); sentinels], connections: Vec::new() }
+        Self { votes: vec![None; sentinels], connections: Vec::new() }
     }
 
     pub(in crate::redis) fn track(&mut self, server: Address, connection: Closer) {
@@ -59,32 +45,38 @@ impl PrimaryTracker {
         self.connections.push((server, connection));
     }
 
+    /// The servers that the votes name, the most credible first: by epoch, then by votes, then in the votes' order.
+    pub(in crate::redis) fn candidates(&self) -> Vec<PrimaryCandidate> {
+        let mut candidates = Vec::<PrimaryCandidate>::new();
+        for (address, epoch) in self.votes.iter().flatten() {
+            match candidates.iter_mut().find(|it| it.address == *address) {
+                Some(it) => (it.epoch, it.votes) = (it.epoch.max(*epoch), it.votes + 1),
+                None => {
+                    candidates.push(PrimaryCandidate { address: address.clone(), epoch: *epoch, votes: 1 })
+                }
+            }
+        }
+        candidates.sort_by_key(|it| Reverse(it.rank()));
+        candidates
+    }
+
     /// Whether any Sentinel answered when it was last asked.
     pub(in crate::redis) fn has_votes(&self) -> bool {
-        self.votes.iter().any(|(_, vote)| vote.is_some())
+        self.votes.iter().any(Option::is_some)
     }
 
     /// Records a Sentinel's vote, or its failure to answer. Returns the new primary if that closed any connection.
     ///
     /// Only a changed vote closes connections. Otherwise one Sentinel that insists on an unreachable server would close
     /// the working connections at every poll.
-    pub(in crate::redis) fn record(
-        &mut self,
-        sentinel: usize,
-        asked_at: Instant,
-        vote: Option<Vote>,
-    ) -> Option<Address> {
-        let (last_asked_at, last_vote) = &self.votes[sentinel];
-        if asked_at < *last_asked_at {
-            return None;
-        }
-        let is_news = vote.is_some() && vote != *last_vote;
-        self.votes[sentinel] = (asked_at, vote);
+    pub(in crate::redis) fn record(&mut self, sentinel: usize, vote: Option<Vote>) -> Option<Address> {
+        let is_news = vote.is_some() && vote != self.votes[sentinel];
+        self.votes[sentinel] = vote;
         if is_news { self.close_outranked() } else { None }
     }
 
     fn close_outranked(&mut self) -> Option<Address> {
-        let candidates = candidates(self.votes.iter().filter_map(|(_, vote)| vote.as_ref()));
+        let candidates = self.candidates();
         let best = candidates.first()?;
         let is_best =
             |server: &Address| candidates.iter().any(|it| it.address == *server && it.rank() == best.rank());
@@ -101,25 +93,24 @@ mod tests {
     #[test]
     fn connections_are_closed_when_a_changed_vote_makes_another_server_more_credible() {
         let server = |host: &str| Address::Tcp { host: host.to_owned(), port: 1 };
-        // The votes at 10 ms, when a connection to "a" opens. Then which Sentinel is asked when, and its vote.
-        for (what, before, (sentinel, at, vote), closes) in [
-            ("a newer epoch", [("a", 1), ("a", 1), ("a", 1)], (2, 20, Some(("b", 2))), true),
-            ("a majority without epochs", [("a", 0), ("b", 0), ("a", 0)], (2, 20, Some(("b", 0))), true),
-            ("epochs that start again", [("b", 0), ("b", 0), ("a", 7)], (2, 20, Some(("b", 0))), true),
-            ("a minority without epochs", [("a", 0), ("a", 0), ("a", 0)], (2, 20, Some(("b", 0))), false),
-            ("a majority that lags", [("a", 2), ("b", 1), ("c", 0)], (2, 20, Some(("b", 1))), false),
-            ("a tie", [("b", 1), ("a", 1), ("a", 1)], (2, 20, Some(("c", 1))), false),
-            ("the same vote again", [("a", 1), ("a", 1), ("b", 2)], (2, 20, Some(("b", 2))), false),
-            ("no answer", [("a", 2), ("b", 1), ("b", 1)], (0, 20, None), false),
-            ("an overtaken answer", [("a", 2), ("b", 1), ("b", 1)], (0, 5, Some(("b", 1))), false),
+        // The votes when a connection to "a" opens. Then which Sentinel is asked, and its vote.
+        for (what, before, (sentinel, vote), closes) in [
+            ("a newer epoch", [("a", 1), ("a", 1), ("a", 1)], (2, Some(("b", 2))), true),
+            ("a majority without epochs", [("a", 0), ("b", 0), ("a", 0)], (2, Some(("b", 0))), true),
+            ("epochs that start again", [("b", 0), ("b", 0), ("a", 7)], (2, Some(("b", 0))), true),
+            ("a minority without epochs", [("a", 0), ("a", 0), ("a", 0)], (2, Some(("b", 0))), false),
+            ("a majority that lags", [("a", 2), ("b", 1), ("c", 0)], (2, Some(("b", 1))), false),
+            ("a tie", [("b", 1), ("a", 1), ("a", 1)], (2, Some(("c", 1))), false),
+            ("the same vote again", [("a", 1), ("a", 1), ("b", 2)], (2, Some(("b", 2))), false),
+            ("no answer", [("a", 2), ("b", 1), ("b", 1)], (0, None), false),
         ] {
             let mut tracker = PrimaryTracker::new(3);
             for (sentinel, (host, epoch)) in before.into_iter().enumerate() {
-                tracker.record(sentinel, Instant::from_millis(10), Some((server(host), epoch)));
+                tracker.record(sentinel, Some((server(host), epoch)));
             }
             tracker.track(server("a"), Closer::default());
             let vote = vote.map(|(host, epoch)| (server(host), epoch));
-            let moved_to = tracker.record(sentinel, Instant::from_millis(at), vote);
+            let moved_to = tracker.record(sentinel, vote);
             assert_eq!(moved_to, closes.then(|| server("b")), "{what}");
         }
     }

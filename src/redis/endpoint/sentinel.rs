@@ -1,59 +1,70 @@
-//! Sentinels, and which server is the primary according to them.
+//! What the Sentinels have answered. Pollers record it here, and new connections wait for it.
 
-use std::io;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
-
-use redis::{Cmd, Value, cmd};
+use std::{io, mem};
 
 use super::poller::Poller;
-use super::primary::{PrimaryCandidate, PrimaryTracker, Vote, candidates};
+use super::primary::{PrimaryTracker, Vote};
 use super::server::{Address, Server};
 use crate::base::{Instant, locked, log};
-use crate::redis::connect::handshake::{Handshake, field, text};
-use crate::redis::deadline::Deadline;
-use crate::redis::error::{CallError, ErrorClass, Outcome, more_useful};
-use crate::redis::server_error::{is_unknown_command, shortened};
+use crate::redis::deadline::{Deadline, Waker};
+use crate::redis::error::{CallError, ErrorClass, more_useful};
 use crate::redis::wire::stream::Closer;
 
-/// How long a silent Sentinel is not asked if the others are enough: a failover pays for it once, and one that answers
-/// again is soon asked again.
+/// Once one Sentinel has named a server, the others get this part of the time left.
+const LATE_PARTS: usize = 4;
+
+/// For this long after a Sentinel has timed out, nobody waits for it if a majority answers.
 const REST: Duration = Duration::from_secs(10);
+
+/// How long a Sentinel fails before the log names it. A restart takes less.
+const WARN_AFTER: Duration = Duration::from_secs(10);
 
 /// The Sentinels that watch one primary. All connections of one endpoint share them.
 #[derive(Debug)]
 pub(in crate::redis) struct Sentinels {
     /// At least one.
-    all: Vec<Sentinel>,
+    pub(in crate::redis) servers: Vec<Server>,
     /// Their name for the primary.
     pub(in crate::redis) primary: String,
-    tracker: Mutex<PrimaryTracker>,
+    answers: Mutex<Answers>,
     /// One thread for each Sentinel, so that a silent one delays no other. The connections own them.
     pollers: Mutex<Weak<Vec<Poller>>>,
 }
 
 #[derive(Debug)]
-struct Sentinel {
-    server: Server,
-    /// When it used up its time without an answer, if it did so last.
-    silent_since: Mutex<Option<Instant>>,
+struct Answers {
+    tracker: PrimaryTracker,
+    /// For each Sentinel.
+    polls: Vec<LastPoll>,
+    /// The threads that wait for an answer.
+    waiters: Vec<Weak<Waker>>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct LastPoll {
+    ended_at: Option<Instant>,
+    error: Option<CallError>,
+    /// When it timed out, or a connection gave up waiting for the next one.
+    silent_at: Option<Instant>,
+    failing_since: Option<Instant>,
+    has_warned: bool,
 }
 
 impl Sentinels {
-    pub(in crate::redis) fn new(sentinels: Vec<Server>, primary: String) -> Self {
-        let tracker = Mutex::new(PrimaryTracker::new(sentinels.len()));
-        let all = sentinels.into_iter().map(|server| Sentinel { server, silent_since: Mutex::default() });
-        Self { all: all.collect(), primary, tracker, pollers: Mutex::default() }
-    }
-
-    /// How many there are.
-    pub(in crate::redis) fn len(&self) -> usize {
-        self.all.len()
+    pub(in crate::redis) fn new(servers: Vec<Server>, primary: String) -> Self {
+        let answers = Answers {
+            tracker: PrimaryTracker::new(servers.len()),
+            polls: vec![LastPoll::default(); servers.len()],
+            waiters: Vec::new(),
+        };
+        Self { servers, primary, answers: Mutex::new(answers), pollers: Mutex::default() }
     }
 
     /// Closes this connection when its server is replaced.
     pub(in crate::redis) fn track(&self, server: &Address, connection: Closer) {
-        locked(&self.tracker).track(server.clone(), connection);
+        locked(&self.answers).tracker.track(server.clone(), connection);
     }
 
     /// The threads that poll the Sentinels. If none run, `start` starts one for each Sentinel, given its number.
@@ -65,163 +76,132 @@ impl Sentinels {
         if let Some(pollers) = running.upgrade() {
             return Ok(pollers);
         }
-        let pollers = Arc::new((0..self.len()).map(start).collect::<io::Result<_>>()?);
+        let pollers = Arc::new((0..self.servers.len()).map(start).collect::<io::Result<_>>()?);
         *running = Arc::downgrade(&pollers);
         Ok(pollers)
     }
 
-    /// Asks each Sentinel by `ask` which server is the primary. Returns the most credible server first, and an error to
-    /// report if there is no server.
-    pub(in crate::redis) fn ask_all(
-        &self,
-        deadline: &Deadline,
-        ask: impl Fn(&Server, &str, &Deadline) -> Result<Vote, CallError>,
-    ) -> (Vec<PrimaryCandidate>, Option<CallError>) {
-        let mut votes = Vec::new();
-        let mut failure = None;
-        for (turn, (number, silent_since)) in self.in_order().into_iter().enumerate() {
-            if self.skips(silent_since, votes.len(), Instant::now()) {
-                continue;
-            }
-            // An equal share for each Sentinel that is left, and one for the servers.
-            match self.ask_one(number, &deadline.share(self.all.len() - turn + 1), &ask) {
-                Ok(vote) => votes.push(vote),
-                Err(error) => failure = more_useful(failure, error),
+    /// Makes all pollers ask now, and waits for their answers. Fails if no Sentinel names a server.
+    pub(in crate::redis) fn refresh(&self, pollers: &[Poller], deadline: &Deadline) -> Result<(), CallError> {
+        let waker =
+            Arc::new(Waker::new().map_err(|error| {
+                CallError::not_sent("could not wait for the Sentinels").with_source(error)
+            })?);
+        locked(&self.answers).waiters.push(Arc::downgrade(&waker));
+        let since = Instant::now();
+        pollers.iter().for_each(Poller::poll_now);
+
+        let wait_until = |deadline: &Deadline, is_done: &dyn Fn(&[LastPoll]) -> bool| {
+            while !is_done(&locked(&self.answers).polls) && deadline.wait_for(&waker).is_ok() {}
+        };
+        wait_until(deadline, &|polls| votes(polls, since) > 0 || is_complete(polls, since));
+        wait_until(&deadline.share(LATE_PARTS), &|polls| is_complete(polls, since));
+
+        let Answers { tracker, polls, .. } = &mut *locked(&self.answers);
+        if votes(polls, since) == 0 {
+            return Err(no_vote(polls, deadline));
+        }
+        for (number, poll) in polls.iter_mut().enumerate() {
+            // A stop says nothing about a Sentinel.
+            if !poll.has_answered(since) && !poll.is_resting(since) && !deadline.is_operation_over() {
+                poll.silent_at = Some(Instant::now());
+                tracker.record(number, None);
             }
         }
-        (candidates(&votes), failure)
+        Ok(())
     }
 
-    #[cfg(feature = "tls")]
-    pub(in crate::redis) fn addresses(&self) -> impl Iterator<Item = &Address> {
-        self.all.iter().map(|sentinel| &sentinel.server.address)
+    /// The servers that the Sentinels name, the most credible first, except those that have failed.
+    pub(in crate::redis) fn candidates(&self, failed: &[Address]) -> Vec<Address> {
+        let candidates = locked(&self.answers).tracker.candidates();
+        candidates.into_iter().map(|it| it.address).filter(|address| !failed.contains(address)).collect()
     }
 
-    /// Asks the Sentinel with this number, and closes the connections to a server that its answer replaces.
-    pub(in crate::redis) fn ask_one(
+    /// Records the result of a poll with this deadline, and closes the connections to a server that it replaces.
+    pub(in crate::redis) fn record(
         &self,
         number: usize,
+        answer: Result<Vote, CallError>,
         deadline: &Deadline,
-        ask: impl FnOnce(&Server, &str, &Deadline) -> Result<Vote, CallError>,
-    ) -> Result<Vote, CallError> {
-        let sentinel = &self.all[number];
-        let asked_at = Instant::now();
-        let answer = ask(&sentinel.server, &self.primary, deadline);
-        // A stop says nothing about the Sentinel.
-        if answer.is_err() && deadline.is_operation_over() {
-            return answer;
-        }
-        let is_silent = answer.is_err() && deadline.remaining().is_none();
-        sentinel.set_silent_since(is_silent.then(Instant::now));
+    ) {
+        let now = Instant::now();
+        let mut answers = locked(&self.answers);
+        let had_votes = answers.tracker.has_votes();
+        let moved_to = answers.tracker.record(number, answer.as_ref().ok().cloned());
+        let was_last = had_votes && !answers.tracker.has_votes();
 
-        let mut tracker = locked(&self.tracker);
-        let had_votes = tracker.has_votes();
-        let moved_to = tracker.record(number, asked_at, answer.as_ref().ok().cloned());
-        let was_last = had_votes && !tracker.has_votes();
-        drop(tracker);
+        let poll = &mut answers.polls[number];
+        poll.ended_at = Some(now);
+        poll.error = answer.as_ref().err().cloned();
+        poll.silent_at = (answer.is_err() && deadline.remaining().is_none()).then_some(now);
+        poll.failing_since = answer.is_err().then(|| poll.failing_since.unwrap_or(now));
+        let stays_away = poll.failing_since.is_some_and(|since| since + WARN_AFTER <= now);
+        let had_warned = mem::replace(&mut poll.has_warned, stays_away);
+
+        answers.waiters.retain(|waiter| waiter.strong_count() > 0);
+        let waiters = Vec::from_iter(answers.waiters.iter().filter_map(Weak::upgrade));
+        drop(answers);
+        waiters.into_iter().for_each(|waiter| waiter.wake());
+
         let name = &self.primary;
-        match (&answer, moved_to) {
-            (Ok(_), None) => {}
-            (Ok(_), Some(server)) => log::info!("the primary {name:?} has moved to {server}"),
-            (Err(error), _) if was_last => {
+        let sentinel = &self.servers[number].address;
+        if let Some(server) = moved_to {
+            log::info!("the primary {name:?} has moved to {server}");
+        }
+        match answer {
+            Ok(_) if had_warned => log::info!("the Sentinel {sentinel} is available again"),
+            Ok(_) => {}
+            Err(error) if was_last => {
                 log::warn!("no Sentinel answers, so a failover of {name:?} would go unnoticed: {error}");
             }
-            (Err(error), _) => log::debug!("{error}"),
+            Err(error) if stays_away && !had_warned => log::warn!("{}", absence(sentinel, Some(&error))),
+            Err(error) => log::debug!("{error}"),
         }
-        answer
     }
 
-    /// The numbers of all Sentinels, the silent ones last.
-    fn in_order(&self) -> Vec<(usize, Option<Instant>)> {
-        let mut all: Vec<_> = self.all.iter().map(Sentinel::silent_since).enumerate().collect();
-        all.sort_by_key(|(_, silent_since)| silent_since.is_some());
-        all
-    }
-
-    /// Whether to leave a Sentinel alone: it was silent lately, and more than half of all have answered.
-    fn skips(&self, silent_since: Option<Instant>, answered: usize, now: Instant) -> bool {
-        let was_silent = silent_since.is_some_and(|since| now.saturating_duration_since(since) < REST);
-        was_silent && answered > self.all.len() / 2
+    /// A message for each Sentinel that failed or was silent when it was last asked.
+    pub(in crate::redis) fn absences(&self) -> Vec<String> {
+        let answers = locked(&self.answers);
+        let all = self.servers.iter().zip(&answers.polls);
+        all.filter(|(_, poll)| poll.error.is_some() || poll.silent_at.is_some())
+            .map(|(sentinel, poll)| absence(&sentinel.address, poll.error.as_ref()))
+            .collect()
     }
 }
 
-impl Sentinel {
-    fn silent_since(&self) -> Option<Instant> {
-        *locked(&self.silent_since)
+impl LastPoll {
+    /// A refusal is an answer. A timeout is not, since the caller may have time for another poll.
+    fn has_answered(&self, since: Instant) -> bool {
+        self.ended_at >= Some(since) && self.silent_at.is_none()
     }
 
-    fn set_silent_since(&self, since: Option<Instant>) {
-        *locked(&self.silent_since) = since;
-    }
-}
-
-impl Handshake<'_> {
-    /// Logs in to a Sentinel, and asks it for the primary of this name and the epoch of its configuration.
-    ///
-    /// A Sentinel without a login of its own gets the servers' password only after it has answered `NOAUTH`.
-    pub(in crate::redis) fn ask(&mut self, primary: &str) -> Result<Vote, CallError> {
-        let mut replies = self.send_questions(self.auth(), primary)?;
-        if matches!(replies.last(), Some(Value::ServerError(error)) if error.code() == "NOAUTH") {
-            const ADVICE: &str = "give the Sentinels' login as ?sentinel_username=USER&sentinel_password=PASSWORD \
-                in a redis-sentinel:// URL, or in the URLs for RedisStore::sentinel";
-            let refused = |what: &str| {
-                let message = format!("the Sentinel {} {what}; {ADVICE}", self.server.address);
-                CallError::new(Outcome::NotSent, ErrorClass::Permanent, message).with_login_refused(true)
-            };
-            let missing = refused("needs a password (NOAUTH)");
-            let wrong = refused("rejected the servers' login");
-            let login = self.servers_login.ok_or(missing)?;
-            replies = self
-                .send_questions(Some(login.auth()), primary)
-                .map_err(|error| if error.is_login_refused() { wrong.with_source(error) } else { error })?;
-        }
-        self.read_answers(replies, primary)
-    }
-
-    /// Repeats [`ask`](Self::ask) on a connection that is logged in.
-    pub(in crate::redis) fn ask_again(&mut self, primary: &str) -> Result<Vote, CallError> {
-        let replies = self.send_questions(None, primary)?;
-        self.read_answers(replies, primary)
-    }
-
-    /// Sends the two questions, after `auth` if it is given, and returns their replies.
-    fn send_questions(&mut self, auth: Option<Cmd>, primary: &str) -> Result<Vec<Value>, CallError> {
-        let auths = auth.iter().len();
-        // During a failover only the second reply names the promoted server. In this order an old server never comes with
-        // a new epoch, whatever happens between the two.
-        let questions =
-            ["MASTER", "GET-MASTER-ADDR-BY-NAME"].map(|it| cmd("SENTINEL").arg(it).arg(primary).take());
-        let commands: Vec<_> = auth.into_iter().chain(questions).collect();
-        let mut replies = self.exchange(&commands)?;
-        self.expect_ok("AUTH", replies.drain(..auths))?;
-        Ok(replies)
-    }
-
-    fn read_answers(&self, replies: Vec<Value>, primary: &str) -> Result<Vote, CallError> {
-        let mut replies = replies.into_iter();
-        // A user may lack the right to ask for the epoch.
-        let epoch = replies.next().and_then(|reply| field(&reply, "config-epoch")?.parse().ok());
-        match replies.next().unwrap_or_default() {
-            Value::ServerError(error) if is_unknown_command(&error) => Err(self.error(
-                ErrorClass::Permanent,
-                "is not a Sentinel; name the Sentinels, not the servers that they watch",
-            )),
-            Value::ServerError(error) => Err(self.refused("SENTINEL GET-MASTER-ADDR-BY-NAME", &error)),
-            Value::Nil => {
-                let what = format!("is a Sentinel that watches no primary named {:?}", shortened(primary));
-                Err(self.error(ErrorClass::Permanent, &what))
-            }
-            reply => host_and_port(&reply)
-                .map(|address| (address, epoch.unwrap_or_default()))
-                .ok_or_else(|| self.error(ErrorClass::Transient, "gave an invalid address for the primary")),
-        }
+    fn is_resting(&self, now: Instant) -> bool {
+        self.silent_at.is_some_and(|at| now < at + REST)
     }
 }
 
-fn host_and_port(reply: &Value) -> Option<Address> {
-    let Value::Array(items) = reply else { return None };
-    let [host, port] = &items[..] else { return None };
-    Address::parse(text(host)?, text(port)?)
+/// How many Sentinels have named a server since then.
+fn votes(polls: &[LastPoll], since: Instant) -> usize {
+    polls.iter().filter(|poll| poll.has_answered(since) && poll.error.is_none()).count()
+}
+
+/// Whether no more answers are worth waiting for. A majority alone is not enough: at first, only one knows of a failover.
+fn is_complete(polls: &[LastPoll], since: Instant) -> bool {
+    let has_majority = votes(polls, since) > polls.len() / 2;
+    polls.iter().all(|poll| poll.has_answered(since) || (has_majority && poll.is_resting(since)))
+}
+
+/// Why no Sentinel has named a server.
+fn no_vote(polls: &[LastPoll], deadline: &Deadline) -> CallError {
+    let error = polls.iter().filter_map(|poll| poll.error.clone()).fold(None, more_useful);
+    let error = error.unwrap_or_else(|| CallError::too_slow("waiting for an answer", deadline));
+    let was_reached = error.class() == ErrorClass::Permanent || error.code().is_some();
+    if was_reached { error } else { CallError::not_sent("no Sentinel can be reached").with_source(error) }
+}
+
+fn absence(sentinel: &Address, error: Option<&CallError>) -> String {
+    let cause = error.map_or_else(|| "it did not answer in time".to_owned(), CallError::to_string);
+    format!("the Sentinel {sentinel} is unavailable ({cause}); restore it, or replace it in the URL")
 }
 
 #[cfg(test)]
@@ -242,11 +222,11 @@ mod tests {
             (5, 3, Some(Duration::ZERO), true),
             (1, 0, Some(Duration::ZERO), false),
         ] {
-            let sentinel = Server::parse("redis://h", 6379).expect("a good URL");
-            let sentinels = Sentinels::new(vec![sentinel; all], "m".to_owned());
             let silent_at = Instant::now();
             let now = silent_at + silent_for.unwrap_or_default();
-            let skipped = sentinels.skips(silent_for.map(|_| silent_at), answered, now);
+            let mut polls = vec![LastPoll { ended_at: Some(now), ..LastPoll::default() }; answered];
+            polls.resize(all, LastPoll { silent_at: silent_for.map(|_| silent_at), ..LastPoll::default() });
+            let skipped = is_complete(&polls, now);
             assert_eq!(skipped, is_skipped, "{answered} of {all} answered, silent for {silent_for:?}");
         }
     }

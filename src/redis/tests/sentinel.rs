@@ -77,22 +77,25 @@ fn replicas<const N: usize>() -> ([Fake; N], Receiver<usize>) {
 }
 
 #[test]
-fn all_sentinels_are_asked_before_and_after_each_dial_and_a_server_that_they_name_is_used() {
+fn all_sentinels_are_asked_before_each_dial_and_a_server_that_they_name_is_used() {
     let master = server("master");
     let ignorant = Fake::new(|_| b"*-1\r\n".to_vec());
     let (tell, told) = unbounded();
-    let asked = [(); 2].map(|()| {
+    let asked = [0, 1].map(|number| {
         let (tell, named) = (tell.clone(), address("127.0.0.1", &master.address.port().to_string()));
         Fake::new(move |words| {
-            tell.send(words.join(" ")).expect("the test");
+            tell.send((number, words.join(" "))).expect("the test");
             if words[1] == "MASTER" { of_epoch("7") } else { named.clone() }
         })
     });
     let mut connection = connection_by(&[ignorant.address, asked[0].address, asked[1].address]);
     for _ in 0..2 {
         finds_it_vacant(&mut connection, LONG);
-        assert_eq!(ignorant.asked(), ["SENTINEL"; 4]);
-        assert_eq!(told.try_iter().collect::<Vec<_>>(), [QUESTIONS; 4].concat());
+        assert_eq!(ignorant.asked(), ["SENTINEL"; 2]);
+        let (first, second): (Vec<_>, Vec<_>) = told.try_iter().partition(|(number, _)| *number == 0);
+        for told in [first, second] {
+            assert_eq!(Vec::from_iter(told.iter().map(|(_, question)| question.as_str())), QUESTIONS);
+        }
         assert_eq!(master.asked(), ["HELLO", "EVAL"]);
         connection.disconnect();
     }
@@ -142,32 +145,44 @@ fn an_old_primary_that_lives_again_is_not_used_while_most_sentinels_still_name_i
     assert_eq!((old.asked().len(), new.asked()), (0, vec!["HELLO".into(), "EVAL".into()]));
 }
 
+/// A Sentinel and these many primaries. While one is dialled, the Sentinel announces the next, and a poll sees that.
+fn superseded_primaries(count: usize) -> (Connection, Vec<Fake>) {
+    let promoted = Arc::new(AtomicUsize::new(0));
+    let (tell, named) = unbounded();
+    let mut servers = Vec::from_iter((1..count).map(|next| {
+        let (promoted, named) = (Arc::clone(&promoted), named.clone());
+        Fake::new(move |_| {
+            promoted.store(next, Ordering::SeqCst);
+            // A poll has two questions, so the third shows that an answer has been recorded.
+            for _ in 0..3 {
+                while named.recv_timeout(LONG) == Ok(next - 1) {}
+            }
+            hello("standalone", "master")
+        })
+    }));
+    servers.push(server("master"));
+
+    let ports = Vec::from_iter(servers.iter().map(|it| it.address.port().to_string()));
+    let sentinel = Fake::new(move |_| {
+        let number = promoted.load(Ordering::SeqCst);
+        tell.send(number).ok();
+        address("127.0.0.1", &ports[number])
+    });
+    (super::connection_to(&store(&[sentinel.address])), servers)
+}
+
 #[test]
 fn a_primary_that_is_superseded_while_it_is_dialled_is_left_for_the_new_one() {
-    let new = server("master");
-    let promoted = Arc::new(AtomicUsize::new(0));
-    let old = Fake::new({
-        let promoted = Arc::clone(&promoted);
-        move |_| {
-            promoted.store(1, Ordering::SeqCst);
-            hello("standalone", "master")
-        }
-    });
-    let ports = [old.address, new.address].map(|it| it.port().to_string());
-    let sentinel = Fake::new(move |_| address("127.0.0.1", &ports[promoted.load(Ordering::SeqCst)]));
-    finds_it_vacant(&mut connection_by(&[sentinel.address]), LONG);
-    assert_eq!((old.asked(), new.asked()), (vec!["HELLO".to_owned()], vec!["HELLO".into(), "EVAL".into()]));
+    let (mut connection, servers) = superseded_primaries(2);
+    finds_it_vacant(&mut connection, LONG);
+    assert_eq!(servers[0].asked(), ["HELLO"]);
+    assert_eq!(servers[1].asked(), ["HELLO", "EVAL"]);
 }
 
 #[test]
 fn sentinels_that_name_another_server_each_time_do_not_hold_up_anybody_for_ever() {
-    let servers: Vec<_> = (0..20).map(|_| server("master")).collect();
-    let mut ports: Vec<_> = servers.iter().map(|it| it.address.port().to_string()).collect();
-    let sentinel = Fake::new(move |words| match &*words[1] {
-        "MASTER" => NO_RIGHT.to_vec(),
-        _ => address("127.0.0.1", &ports.pop().expect("it is not asked so often")),
-    });
-    let error = look(&mut connection_by(&[sentinel.address]), LONG).expect_err("never the same");
+    let (mut connection, _servers) = superseded_primaries(20);
+    let error = look(&mut connection, LONG).expect_err("never the same");
     assert_says(
         &error,
         Outcome::NotSent,
@@ -181,19 +196,31 @@ fn a_silent_sentinel_costs_its_share_once_where_more_than_half_answer() {
     let master = server("master");
     let good = [(); 2].map(|()| sentinel(master.address));
     let [one, two] = good.each_ref().map(|it| it.address);
-    // It is spared after the first dial already.
-    for (others, asked) in [([one, two], [2, 0]), ([one, nobody()], [4, 4])] {
+    for (others, waits) in [([one, two], [true, false]), ([one, nobody()], [true, true])] {
         with_enough_time(|time| {
             let silent = Fake::new(|_| SILENCE.to_vec());
             let store = store(&[silent.address, others[0], others[1]]);
-            let found = asked.map(|_| {
-                // What one connection has found out, all know.
-                let mut connection = connection_to(&store);
-                (look(&mut connection, time).is_ok(), silent.asked().len())
+            let found = waits.map(|_| {
+                // What one connection has found out, all know. The share is nearly a quarter.
+                let (mut connection, began) = (connection_to(&store), Instant::now());
+                (look(&mut connection, time).is_ok(), began.elapsed() > time / 5)
             });
-            if found == asked.map(|it| (true, it)) { Ok(()) } else { Err(found) }
+            if found == waits.map(|it| (true, it)) { Ok(()) } else { Err(found) }
         });
     }
+}
+
+#[test]
+fn the_newest_configuration_wins_even_if_its_sentinel_answers_last() {
+    let (old, new) = (server("master"), server("master"));
+    let named = address("127.0.0.1", &new.address.port().to_string());
+    let distant = Fake::new(move |words| {
+        thread::sleep(SHORT / 2);
+        if words[1] == "MASTER" { of_epoch("4") } else { named.clone() }
+    });
+    let near = sentinel_of(3, old.address);
+    finds_it_vacant(&mut connection_by(&[near.address, near.address, distant.address]), LONG);
+    assert_eq!((old.asked().len(), new.asked().len()), (0, 2));
 }
 
 #[test]
@@ -332,21 +359,11 @@ fn sentinels_and_servers_have_their_own_logins() {
     for (store, expected) in [
         (
             Endpoint::sentinel([url.replace("//", "//watch:hunter2@") + "/3"], "mymaster"),
-            [
-                "AUTH watch hunter2",
-                state,
-                asked,
-                "HELLO 3 SETNAME taskrunner",
-                "SELECT 3",
-                "AUTH watch hunter2",
-                state,
-                asked,
-            ]
-            .as_slice(),
+            ["AUTH watch hunter2", state, asked, "HELLO 3 SETNAME taskrunner", "SELECT 3"].as_slice(),
         ),
         (
             Endpoint::parse(&(url.replace("redis://", "redis-sentinel://u:hunter2@") + "/mymaster")),
-            [state, asked, "HELLO 3 AUTH u hunter2 SETNAME taskrunner", state, asked].as_slice(),
+            [state, asked, "HELLO 3 AUTH u hunter2 SETNAME taskrunner"].as_slice(),
         ),
     ] {
         let store = store.expect("a good URL");

@@ -10,6 +10,7 @@ mod recovery;
 mod removed_nodes;
 mod rotation;
 mod scripts;
+mod sentinels;
 mod switchover;
 mod tls;
 mod topologies;

@@ -1,7 +1,7 @@
-//! One master with two replicas, and three sentinels that watch it.
+//! One master with two replicas, and the sentinels that watch it.
 
 use super::replicas::{ARGS, is_followed, ok, replication, wait_for_replicas};
-use super::{CAP, Server, eventually};
+use super::{CAP, Proxy, Server, eventually};
 
 /// The name under which the sentinels know the master.
 pub const MASTER: &str = "mymaster";
@@ -17,9 +17,14 @@ pub struct Sentinels {
 }
 
 impl Sentinels {
+    /// Starts the servers and three sentinels.
+    pub fn start() -> Self {
+        Self::with(3)
+    }
+
     /// Starts all of them, and waits until the sentinels know everybody. A master counts as down after 1.5 s without
     /// an answer, because sentinels on a busy machine may learn of a promotion only after a second.
-    pub fn start() -> Self {
+    pub fn with(sentinels: usize) -> Self {
         let servers: Vec<_> = (0..SERVERS).map(|_| Server::with(&ARGS)).collect();
         let port = servers[0].port().to_string();
         servers[1..].iter().for_each(|replica| ok(replica, &["REPLICAOF", "127.0.0.1", &port]));
@@ -32,7 +37,7 @@ impl Sentinels {
              sentinel failover-timeout {MASTER} 3000\n\
              sentinel parallel-syncs {MASTER} 2\n"
         );
-        it.sentinels = (0..3).map(|_| Server::configured(&lines, &["--sentinel"])).collect();
+        it.sentinels = (0..sentinels).map(|_| Server::configured(&lines, &["--sentinel"])).collect();
         it.wait_until_whole();
         it
     }
@@ -54,14 +59,9 @@ impl Sentinels {
     /// The server that most sentinels name as the master.
     pub fn master(&self) -> usize {
         eventually(CAP, || {
-            let mut named: Vec<_> = self.sentinels.iter().map(master_of).collect();
-            named.sort_unstable();
-            // Of three ports, one that was named twice is in the middle.
-            let ports = named.clone();
-            match self.servers.iter().position(|server| server.port() == ports[1]) {
-                Some(index) if ports[0] == ports[1] || ports[1] == ports[2] => Ok(index),
-                _ => Err(named),
-            }
+            let named: Vec<_> = self.sentinels.iter().map(master_of).collect();
+            let votes = |server: &Server| named.iter().filter(|port| **port == server.port()).count();
+            self.servers.iter().position(|server| votes(server) > named.len() / 2).ok_or(named)
         })
     }
 
@@ -96,10 +96,16 @@ impl Sentinels {
         eventually(CAP, || {
             let master = &self.servers[self.master()];
             let known: Vec<_> = self.sentinels.iter().map(state).collect();
-            let whole = known.iter().all(|it| *it == ("master".to_owned(), 2, 2));
+            let whole = known.iter().all(|it| *it == ("master".to_owned(), 2, known.len() - 1));
             if whole && is_followed(master, 2) { Ok(()) } else { Err((known, replication(master))) }
         });
     }
+}
+
+/// The URL of the sentinels behind these proxies.
+pub fn url_through(proxies: &[Proxy]) -> String {
+    let addresses: Vec<_> = proxies.iter().map(|it| it.address().to_string()).collect();
+    format!("redis-sentinel://{}/{MASTER}", addresses.join(","))
 }
 
 /// The port of the master that the sentinel names.
@@ -109,7 +115,7 @@ fn master_of(sentinel: &Server) -> u16 {
 }
 
 /// The sentinel's view of the master: its flags, and the numbers of replicas and of other sentinels.
-fn state(sentinel: &Server) -> (String, u32, u32) {
+fn state(sentinel: &Server) -> (String, usize, usize) {
     let reply = sentinel.command(&["SENTINEL", "MASTER", MASTER]);
     let field = |name| {
         let mut pairs = reply.list().chunks_exact(2);
