@@ -2,6 +2,7 @@
 //! strict mode never two.
 
 mod data_loss;
+mod distant;
 mod partitions;
 pub(crate) mod planned;
 mod queue;

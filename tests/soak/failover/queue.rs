@@ -19,8 +19,6 @@ const MEMBERS: u64 = 40;
 const OPEN_BATCHES: usize = 20;
 /// How long an ordered key may stand still.
 const BOUND: Duration = Duration::from_secs(3);
-/// How late the Sentinels' replies reach the second instance during a failover.
-const SENTINEL_DELAY: Duration = Duration::from_millis(250);
 
 /// What has run.
 #[derive(Default)]
@@ -99,7 +97,7 @@ fn add_batch(client: &Client, number: u64) -> Result<(), Error> {
 fn planned_sentinel_failovers_mix_up_no_task_and_hold_up_no_key() {
     let (servers, shared, stalls) = (Sentinels::start(), Shared::default(), Stalls::watch());
     let slow = [0, 1, 2].map(|index| Proxy::to(servers.sentinel(index)));
-    let delay_sentinels = |delay| slow.iter().for_each(|proxy| proxy.delay_replies(delay));
+    slow.iter().for_each(|proxy| proxy.delay_replies(Duration::from_millis(250)));
     let slow_url =
         format!("redis-sentinel://{}/{MASTER}", slow.each_ref().map(|it| it.address().to_string()).join(","));
     let runners = [shared.start(&servers.url()), shared.start(&slow_url)];
@@ -163,11 +161,7 @@ fn planned_sentinel_failovers_mix_up_no_task_and_hold_up_no_key() {
         for round in 0..failovers {
             thread::sleep(Duration::from_secs(1));
             let old = servers.server(servers.master());
-            delay_sentinels(SENTINEL_DELAY);
             switch(servers.sentinel(round % 3), old, || {});
-            // A new connection waits for six replies. If the delay stayed, two connections in a row would exceed the bound.
-            thread::sleep(2 * SENTINEL_DELAY);
-            delay_sentinels(Duration::ZERO);
             eventually(CAP, || {
                 (servers.server(servers.master()).port() != old.port()).then_some(()).ok_or(())
             });
