@@ -115,10 +115,7 @@ impl Connected {
 
 impl Connector {
     pub(super) fn new(endpoint: Endpoint, usage: &'static Usage) -> Self {
-        Self::with_lookups(endpoint, usage, Lookups::default())
-    }
-
-    fn with_lookups(endpoint: Endpoint, usage: &'static Usage, lookups: Lookups) -> Self {
+        let lookups = Lookups::default();
         let shared = Shared {
             names: Names::new(endpoint.resolver.clone(), &lookups),
             checked_names: Names::new(endpoint.resolver.clone(), &Lookups::default()),

@@ -30,17 +30,50 @@ const MAX_NAMES: usize = 64;
 
 /// Counts the look-ups that are running. Clones share the count.
 #[derive(Clone, Debug, Default)]
-pub struct Lookups(Arc<(Mutex<usize>, Condvar)>);
+pub struct Lookups(Arc<(Mutex<LookupCount>, Condvar)>);
+
+#[derive(Debug, Default)]
+struct LookupCount {
+    running: usize,
+    /// Each of these counts one more until `running` is zero.
+    dependents: Vec<Lookups>,
+}
 
 impl Lookups {
     /// Waits until this time for all of them to end, and returns how many still run.
     pub(crate) fn wait(&self, until: Instant) -> usize {
         let (count, ended) = &*self.0;
         let limit: Duration = until.time_left();
-        *ended
-            .wait_timeout_while(locked(count), limit, |count| *count > 0)
+        ended
+            .wait_timeout_while(locked(count), limit, |count| count.running > 0)
             .unwrap_or_else(PoisonError::into_inner)
             .0
+            .running
+    }
+
+    /// If any look-up is running, `dependent` counts it too, until it ends.
+    pub(in crate::redis) fn count_also_in(&self, dependent: &Self) {
+        let (count, _) = &*self.0;
+        let mut count = locked(count);
+        if count.running > 0 && !count.dependents.iter().any(|it| it.is(dependent)) {
+            dependent.add_one();
+            count.dependents.push(dependent.clone());
+        }
+    }
+
+    fn add_one(&self) {
+        let (count, _) = &*self.0;
+        locked(count).running += 1;
+    }
+
+    fn remove_one(&self) {
+        let (count, ended) = &*self.0;
+        let mut count = locked(count);
+        count.running -= 1;
+        if count.running == 0 {
+            count.dependents.drain(..).for_each(|it| it.remove_one());
+            ended.notify_all();
+        }
     }
 
     /// Whether the two share their count.
@@ -63,17 +96,14 @@ struct RunningGuard {
 
 impl RunningGuard {
     fn new(lookups: &Lookups, ended: PairEnd) -> Self {
-        let (count, _) = &*lookups.0;
-        *locked(count) += 1;
+        lookups.add_one();
         Self { lookups: lookups.clone(), _ended: ended }
     }
 }
 
 impl Drop for RunningGuard {
     fn drop(&mut self) {
-        let (count, ended) = &*self.lookups.0;
-        *locked(count) -= 1;
-        ended.notify_all();
+        self.lookups.remove_one();
     }
 }
 

@@ -17,8 +17,14 @@ use crate::redis::error::{CallError, ErrorClass, Outcome, more_useful};
 use crate::redis::server_error::{is_unknown_command, shortened};
 use crate::redis::wire::stream::Stream;
 
-/// How long one poll of a Sentinel may take, connecting included.
+/// How long a routine poll of a Sentinel may take, connecting included.
 const POLL_LIMIT: Duration = Duration::from_secs(2);
+
+/// How long a poll may take for a call with a long time limit. All other calls wait for the same poll.
+const LONGEST_POLL: Duration = Duration::from_secs(10);
+
+/// How long a poll waits on an open connection before it tries a new one.
+const KEPT_LIMIT: Duration = Duration::from_secs(1);
 
 /// The pause after a poll that failed.
 const POLL_BACKOFF: Duration = Duration::from_secs(1);
@@ -44,7 +50,9 @@ impl Connector {
         let mut server_error = None;
         // Enough rounds for each Sentinel to name another server, plus one for a promotion.
         for _ in 0..=sentinels.servers.len() {
-            sentinels.refresh(&pollers, deadline).map_err(|error| server_error.take().unwrap_or(error))?;
+            sentinels
+                .refresh(&pollers, &self.shared.lookups, deadline)
+                .map_err(|error| server_error.take().unwrap_or(error))?;
             let candidates = sentinels.candidates(&failed);
             let Some(address) = candidates.first() else { break };
             // An equal share for each candidate, and one for a server that is promoted meanwhile.
@@ -69,24 +77,20 @@ impl Connector {
 
     /// Starts polling the Sentinel with this number.
     ///
-    /// The first poll belongs to the call that has this deadline. It ends a little earlier, so that the call can say what
-    /// took too long, and a stop waits for its look-ups. Later polls are routine, and may serve other connections.
+    /// The first poll ends a little before the deadline of this `call`, so that the call can say what took too long.
     fn start_poller(&self, sentinels: &Arc<Sentinels>, number: usize, call: &Deadline) -> io::Result<Poller> {
         let mut endpoint = self.endpoint.clone();
         // That login is for the servers only.
         endpoint.login = None;
         let interval = endpoint.poll_interval;
-        let first = Self::with_lookups(endpoint.clone(), self.usage, self.shared.lookups.clone());
-        let routine = Self::new(endpoint, self.usage);
-        let mut first_limit = call.remaining().map(|left| POLL_LIMIT.min(left / 10 * 9));
+        let connector = Self::new(endpoint, self.usage);
+        let mut first_limit = call.remaining().map(|left| left / 10 * 9);
         let sentinels = Arc::clone(sentinels);
         let mut kept = None;
 
-        Poller::start("tr-sentinel", interval, move |end| {
-            let (connector, deadline) = match first_limit.take() {
-                Some(limit) => (&first, end.at_most(limit)),
-                None => (&routine, end.at_most(POLL_LIMIT)),
-            };
+        Poller::start("tr-sentinel", connector.shared.lookups.clone(), interval, move |end| {
+            let limit = sentinels.requested_poll_limit().clamp(POLL_LIMIT, LONGEST_POLL);
+            let deadline = end.at_most(first_limit.take().map_or(limit, |first| first.min(limit)));
             let answer =
                 connector.ask_sentinel(&sentinels.servers[number], &sentinels.primary, &mut kept, &deadline);
             let pause = if answer.is_ok() { interval } else { POLL_BACKOFF.max(interval) };
@@ -107,7 +111,7 @@ impl Connector {
         deadline: &Deadline,
     ) -> Result<Vote, CallError> {
         if let Some(stream) = kept.take() {
-            let deadline = deadline.share(2);
+            let deadline = deadline.at_most(KEPT_LIMIT);
             let mut handshake = self.handshake(sentinel, stream, &deadline);
             if let Ok(vote) = handshake.ask_again(primary) {
                 *kept = Some(handshake.stream);

@@ -7,11 +7,14 @@ use std::time::Duration;
 use crossbeam_channel::{Sender, bounded};
 
 use crate::base::{Instant, defer_on_this_thread, log};
+use crate::redis::connect::lookup::Lookups;
 use crate::redis::deadline::{Deadline, Waker};
 
 /// A thread that polls. Dropping this interrupts the thread and joins it.
 #[derive(Debug)]
 pub(in crate::redis) struct Poller {
+    /// The look-ups that its polls have started.
+    pub(super) lookups: Lookups,
     /// Ends every wait of the thread when it is shortened.
     end: Deadline,
     /// Ends a pause.
@@ -24,6 +27,7 @@ impl Poller {
     /// Calls `poll` after `pause`, and again after each pause that it returns.
     pub(in crate::redis) fn start(
         name: &str,
+        lookups: Lookups,
         mut pause: Duration,
         mut poll: impl FnMut(&Deadline) -> Duration + Send + 'static,
     ) -> io::Result<Self> {
@@ -41,7 +45,7 @@ impl Poller {
                 pause = poll(&deadline);
             }
         })?;
-        Ok(Self { end, wake, thread: Some(thread) })
+        Ok(Self { lookups, end, wake, thread: Some(thread) })
     }
 
     /// Ends the present pause, or skips the next one.

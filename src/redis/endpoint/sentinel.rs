@@ -8,6 +8,7 @@ use super::poller::Poller;
 use super::primary::{PrimaryTracker, Vote};
 use super::server::{Address, Server};
 use crate::base::{Instant, locked, log};
+use crate::redis::connect::lookup::Lookups;
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::error::{CallError, ErrorClass, more_useful};
 use crate::redis::wire::stream::Closer;
@@ -38,8 +39,15 @@ struct Answers {
     tracker: PrimaryTracker,
     /// For each Sentinel.
     polls: Vec<LastPoll>,
-    /// The threads that wait for an answer.
-    waiters: Vec<Weak<Waker>>,
+    waiters: Vec<Weak<Waiter>>,
+}
+
+/// A call that waits for answers.
+#[derive(Debug)]
+struct Waiter {
+    waker: Waker,
+    /// The time that it can spare for one poll.
+    poll_limit: Duration,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -82,24 +90,35 @@ impl Sentinels {
     }
 
     /// Makes all pollers ask now, and waits for their answers. Fails if no Sentinel names a server.
-    pub(in crate::redis) fn refresh(&self, pollers: &[Poller], deadline: &Deadline) -> Result<(), CallError> {
-        let waker =
-            Arc::new(Waker::new().map_err(|error| {
-                CallError::not_sent("could not wait for the Sentinels").with_source(error)
-            })?);
-        locked(&self.answers).waiters.push(Arc::downgrade(&waker));
+    ///
+    /// A look-up that the caller has waited for in vain counts among its `lookups`, so that its stop reports the thread.
+    pub(in crate::redis) fn refresh(
+        &self,
+        pollers: &[Poller],
+        lookups: &Lookups,
+        deadline: &Deadline,
+    ) -> Result<(), CallError> {
+        let waker = Waker::new()
+            .map_err(|error| CallError::not_sent("could not wait for the Sentinels").with_source(error))?;
+        // The more Sentinels there are, the less a slow one matters.
+        let poll_limit = deadline.share(pollers.len() + 1).remaining().unwrap_or_default();
+        let waiter = Arc::new(Waiter { waker, poll_limit });
+        locked(&self.answers).waiters.push(Arc::downgrade(&waiter));
         let since = Instant::now();
         pollers.iter().for_each(Poller::poll_now);
 
         let wait_until = |deadline: &Deadline, is_done: &dyn Fn(&[LastPoll]) -> bool| {
-            while !is_done(&locked(&self.answers).polls) && deadline.wait_for(&waker).is_ok() {}
+            while !is_done(&locked(&self.answers).polls) && deadline.wait_for(&waiter.waker).is_ok() {}
         };
         wait_until(deadline, &|polls| votes(polls, since) > 0 || is_complete(polls, since));
         wait_until(&deadline.share(LATE_PARTS), &|polls| is_complete(polls, since));
 
         let Answers { tracker, polls, .. } = &mut *locked(&self.answers);
+        for number in awaited(polls, since) {
+            pollers[number].lookups.count_also_in(lookups);
+        }
         if votes(polls, since) == 0 {
-            return Err(no_vote(polls, deadline));
+            return Err(no_vote(polls, since, deadline));
         }
         for (number, poll) in polls.iter_mut().enumerate() {
             // A stop says nothing about a Sentinel.
@@ -109,6 +128,12 @@ impl Sentinels {
             }
         }
         Ok(())
+    }
+
+    /// The longest time that a waiting call can spare for one poll. Zero if none waits.
+    pub(in crate::redis) fn requested_poll_limit(&self) -> Duration {
+        let answers = locked(&self.answers);
+        answers.waiters.iter().filter_map(Weak::upgrade).map(|it| it.poll_limit).max().unwrap_or_default()
     }
 
     /// The servers that the Sentinels name, the most credible first, except those that have failed.
@@ -141,7 +166,7 @@ impl Sentinels {
         answers.waiters.retain(|waiter| waiter.strong_count() > 0);
         let waiters = Vec::from_iter(answers.waiters.iter().filter_map(Weak::upgrade));
         drop(answers);
-        waiters.into_iter().for_each(|waiter| waiter.wake());
+        waiters.into_iter().for_each(|waiter| waiter.waker.wake());
 
         let name = &self.primary;
         let sentinel = &self.servers[number].address;
@@ -185,18 +210,35 @@ fn votes(polls: &[LastPoll], since: Instant) -> usize {
     polls.iter().filter(|poll| poll.has_answered(since) && poll.error.is_none()).count()
 }
 
-/// Whether no more answers are worth waiting for. A majority alone is not enough: at first, only one knows of a failover.
-fn is_complete(polls: &[LastPoll], since: Instant) -> bool {
+/// The numbers of the Sentinels that are still worth waiting for. A majority alone is not enough: at first, only one knows
+/// of a failover.
+fn awaited(polls: &[LastPoll], since: Instant) -> impl Iterator<Item = usize> {
     let has_majority = votes(polls, since) > polls.len() / 2;
-    polls.iter().all(|poll| poll.has_answered(since) || (has_majority && poll.is_resting(since)))
+    let is_done = move |poll: &LastPoll| poll.has_answered(since) || (has_majority && poll.is_resting(since));
+    (0..polls.len()).filter(move |number| !is_done(&polls[*number]))
 }
 
-/// Why no Sentinel has named a server.
-fn no_vote(polls: &[LastPoll], deadline: &Deadline) -> CallError {
-    let error = polls.iter().filter_map(|poll| poll.error.clone()).fold(None, more_useful);
+fn is_complete(polls: &[LastPoll], since: Instant) -> bool {
+    awaited(polls, since).next().is_none()
+}
+
+/// Why no Sentinel has named a server since then.
+fn no_vote(polls: &[LastPoll], since: Instant, deadline: &Deadline) -> CallError {
+    // An earlier timeout may explain the silence, but an earlier refusal may no longer hold.
+    let errors = polls.iter().filter_map(|poll| {
+        poll.error.clone().filter(|error| poll.ended_at >= Some(since) || !is_refusal(error))
+    });
+    let error = errors.fold(None, more_useful);
     let error = error.unwrap_or_else(|| CallError::too_slow("waiting for an answer", deadline));
-    let was_reached = error.class() == ErrorClass::Permanent || error.code().is_some();
-    if was_reached { error } else { CallError::not_sent("no Sentinel can be reached").with_source(error) }
+    if is_refusal(&error) {
+        error
+    } else {
+        CallError::not_sent("no Sentinel can be reached").with_source(error)
+    }
+}
+
+fn is_refusal(error: &CallError) -> bool {
+    error.class() == ErrorClass::Permanent || error.code().is_some()
 }
 
 fn absence(sentinel: &Address, error: Option<&CallError>) -> String {

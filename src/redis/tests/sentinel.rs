@@ -224,6 +224,81 @@ fn the_newest_configuration_wins_even_if_its_sentinel_answers_last() {
 }
 
 #[test]
+fn an_announcement_at_the_end_of_a_dial_closes_the_new_connection() {
+    let new = server("master");
+    let promoted = Arc::new(AtomicUsize::new(0));
+    let old = Fake::new({
+        let promoted = Arc::clone(&promoted);
+        move |words| {
+            promoted.store(1, Ordering::SeqCst);
+            if words[0] == "HELLO" { HELLO.to_vec() } else { VACANT.to_vec() }
+        }
+    });
+    let ports = [old.address, new.address].map(|it| it.port().to_string());
+    let sentinel = Fake::new(move |_| address("127.0.0.1", &ports[promoted.load(Ordering::SeqCst)]));
+    let mut connection = super::connection_to(&store(&[sentinel.address]));
+    servers::eventually(CAP, || {
+        let result = look(&mut connection, LONG);
+        if new.asked().contains(&"EVAL".to_owned()) { Ok(()) } else { Err(result) }
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_long_time_limit_allows_for_a_sentinel_that_is_too_slow_for_routine_polls() {
+    let named = address("127.0.0.1", &server("master").address.port().to_string());
+    let slow = Fake::new(move |words| {
+        if words[1] == "MASTER" {
+            thread::sleep(Duration::from_millis(2200));
+        }
+        named.clone()
+    });
+    let mut connection = connection_by(&[slow.address]);
+    for _ in 0..2 {
+        finds_it_vacant(&mut connection, LONG);
+        connection.disconnect();
+    }
+}
+
+/// A Sentinel whose name this resolver looks up.
+fn named_sentinel(resolver: &TestResolver) -> Endpoint {
+    resolver.endpoint("redis-sentinel://leases.test:6379/mymaster")
+}
+
+#[test]
+fn a_hanging_look_up_of_a_sentinel_runs_once_and_counts_for_each_connection_that_waited() {
+    let resolver = TestResolver::scripted();
+    let endpoint = named_sentinel(&resolver);
+    let mut connections = [(); 2].map(|()| connection_to(&endpoint));
+    late(&mut connections[0]);
+    resolver.called();
+    for number in [1, 0, 1] {
+        late(&mut connections[number]);
+        assert_eq!(connections[number].lookups().running(), 1);
+    }
+
+    resolver.answer(&[sentinel(server("master").address).address]);
+    for connection in &mut connections {
+        finds_it_vacant(connection, LONG);
+        assert_eq!(connection.lookups().wait(Instant::now() + CAP), 0);
+    }
+}
+
+#[test]
+fn a_sentinel_that_refused_earlier_and_is_silent_now_gives_a_transient_error() {
+    let mut refusals = vec![b"*-1\r\n".to_vec(); QUESTIONS.len()];
+    let sentinel = Fake::new(move |_| refusals.pop().unwrap_or(SILENCE.to_vec()));
+    let mut connection = connection_by(&[sentinel.address]);
+    assert_eq!(look(&mut connection, LONG).expect_err("an unknown name").class(), ErrorClass::Permanent);
+    assert_says(
+        &late(&mut connection),
+        Outcome::NotSent,
+        ErrorClass::Transient,
+        &["no Sentinel can be reached"],
+    );
+}
+
+#[test]
 fn a_replica_or_a_dead_server_that_one_sentinel_names_is_passed_over_for_what_the_next_names() {
     let (master, replica) = (server("master"), server("slave"));
     let sentinels = [replica.address, nobody(), master.address].map(sentinel);
