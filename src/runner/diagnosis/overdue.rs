@@ -1,5 +1,6 @@
 //! Work outside the stream that nobody moves on: delayed tasks, retries, outboxes, schedules and batches.
 
+use std::cmp::Reverse;
 use std::time::{Duration, SystemTime};
 
 use super::action::{GroupAction, QueueAction};
@@ -134,13 +135,16 @@ fn refused(queue: &QueueView<'_>, since: SystemTime) -> Problem {
 fn late_schedule(queue: &QueueView<'_>) -> Option<Problem> {
     // A group without a leader is a problem of its own, unless it is retired.
     queue.leader?;
-    let (due, schedule) = queue
-        .details
-        .schedules
-        .iter()
-        .filter_map(|it| Some((queue.too_late(it.next)?, it)))
-        .min_by_key(|it| it.0)?;
-    Some(overdue_schedule(queue, schedule, due))
+    let schedules = queue.details.schedules.iter();
+    worst(
+        schedules
+            .filter_map(|schedule| Some(overdue_schedule(queue, schedule, queue.too_late(schedule.next)?))),
+    )
+}
+
+/// The oldest of the most severe.
+fn worst(problems: impl IntoIterator<Item = Problem>) -> Option<Problem> {
+    problems.into_iter().min_by_key(|problem| (Reverse(problem.severity), problem.since))
 }
 
 fn overdue_schedule(queue: &QueueView<'_>, schedule: &ScheduleInfo, due: SystemTime) -> Problem {
@@ -191,9 +195,10 @@ fn paused_schedule(queue: &QueueView<'_>) -> Option<Problem> {
 }
 
 fn stuck_batch(queue: &QueueView<'_>) -> Option<Problem> {
-    let mut stuck = queue.details.batches.iter().filter_map(|batch| idle_batch(queue, batch));
-    let mut problem = stuck.next()?;
-    if stuck.next().is_some() {
+    let stuck = Vec::from_iter(queue.details.batches.iter().filter_map(|batch| idle_batch(queue, batch)));
+    let are_several = stuck.len() > 1;
+    let mut problem = worst(stuck)?;
+    if are_several {
         problem.summary = format!("{} has stuck batches", queue.subject);
     }
     Some(problem)

@@ -10,10 +10,11 @@ use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::FailedTerms;
 use crate::runner::model::{
     BatchInfo, DeadLetter, HistoryPoint, Holder, IdleBatch, LimitInfo, Line, LongRun, NewDeadLetters, Outage,
-    QueueDetails, QueueHistory, QueueSnapshot, RunReport, Stats, Streak, TaskHistory, TaskInfo, TaskState,
-    TaskStreaks, Wait, WaitReason,
+    QueueDetails, QueueHistory, QueueSnapshot, RunReport, ScheduleInfo, Stats, Streak, TaskHistory, TaskInfo,
+    TaskState, TaskStreaks, Wait, WaitReason,
 };
 use crate::runner::text::{NOT_REGISTERED, UNREADABLE_PAYLOAD};
+use crate::schedule::Missed;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -356,6 +357,28 @@ fn only_a_batch_whose_members_are_gone_is_cancelled() {
     assert_eq!(with_batch(Some(1), 60, false), NOTHING);
     assert_eq!(with_batch(Some(1), 3600, false), ["warning stuck_batch: queue show b"], "its member is slow");
     assert_eq!(with_batch(None, 600, true), ["warning stuck_batch: queue show b"], "its dispatcher is slow");
+}
+
+#[test]
+fn a_schedule_that_may_be_catching_up_does_not_hide_a_late_one() {
+    let late = |missed, seconds| ScheduleInfo {
+        name: format!("late-{seconds}"),
+        task: "export".to_owned(),
+        payload: "1".to_owned(),
+        timing: "every 30s".to_owned(),
+        missed,
+        paused: false,
+        last: None,
+        next: Some(ago(seconds)),
+        stored: false,
+    };
+    let beside_one_late_by = |seconds| {
+        let mut queue = idle();
+        queue.details.schedules = vec![late(Missed::All, 600), late(Missed::Skip, seconds)];
+        judge(queue)
+    };
+    assert_eq!(beside_one_late_by(60), ["critical overdue: resign"]);
+    assert_eq!(beside_one_late_by(59), ["warning overdue"]);
 }
 
 #[test]

@@ -27,7 +27,7 @@ const COUNT_STORED: Script = script!("inspect/count_stored");
 
 const OPEN_BATCH_LASTS: Duration = Duration::from_millis(OPEN_BATCH_LASTS_MS);
 const SEALED_BATCH_LASTS: Duration = Duration::from_millis(SEALED_BATCH_LASTS_MS);
-/// How many unfinished batches are read, those that have been idle for longest first.
+/// How many sealed batches are read, and how many open ones. Those that have been idle for longest come first.
 const MAX_BATCHES: usize = 5;
 /// How many tasks are read in a search for one that is known to be there.
 const SEARCHED: u32 = 200;
@@ -161,19 +161,23 @@ impl InspectionStore<'_> {
         now_ms: u64,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
-        // A batch expires a fixed time after its last change, so its expiry tells when that was.
-        let changed_at = |expiry_ms: u64| {
+        // Only a sealed batch can be critical, so open ones must not crowd those out.
+        let mut sealed = BTreeSet::new();
+        let mut open = BTreeSet::new();
+        for (id, expiry_ms) in expiries {
+            // A batch expires a fixed time after its last change, so its expiry tells when that was.
             let is_sealed = Duration::from_millis(expiry_ms.saturating_sub(now_ms)) > OPEN_BATCH_LASTS;
-            from_unix_ms(expiry_ms)?.checked_sub(if is_sealed {
-                SEALED_BATCH_LASTS
-            } else {
-                OPEN_BATCH_LASTS
-            })
-        };
-        let batches = expiries.into_iter().filter_map(|(id, expiry_ms)| Some((changed_at(expiry_ms)?, id)));
-        let idle = BTreeSet::from_iter(batches.filter(|(at, _)| Some(*at + BUSY_BATCH) <= details.now));
+            let (idle, lasts) =
+                if is_sealed { (&mut sealed, SEALED_BATCH_LASTS) } else { (&mut open, OPEN_BATCH_LASTS) };
+            if let Some(changed_at) = from_unix_ms(expiry_ms).and_then(|expiry| expiry.checked_sub(lasts))
+                && Some(changed_at + BUSY_BATCH) <= details.now
+            {
+                idle.insert((changed_at, id));
+            }
+        }
 
-        for (changed_at, id) in idle.into_iter().take(MAX_BATCHES) {
+        for (changed_at, id) in [sealed, open].into_iter().flat_map(|idle| idle.into_iter().take(MAX_BATCHES))
+        {
             if let Some(info) = self.session.batches().read(&id)? {
                 details.batches.push(IdleBatch { info, changed_at });
             }

@@ -388,6 +388,31 @@ fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
 
 #[test]
 #[ignore = "slow"]
+fn older_batches_that_were_never_sealed_do_not_hide_one_that_has_lost_a_member() {
+    let (shop, step) = (Shop::new(), Task::<u32>::new("step"));
+    let _runner = shop.instance().task(&step, succeed).start().expect("it starts");
+    let backdate = |id: &str, ms: &str| {
+        shop.server.command(&["ZINCRBY", "shop:queue:expiries:shop", ms, &format!("final:{id}")]);
+    };
+    // A check reads five of these.
+    let unsealed = [(); 6].map(|()| shop.client.batch(&step, &0).expect("a batch"));
+    for batch in &unsealed {
+        backdate(batch.id(), "-700000");
+    }
+    let mut batch = shop.client.batch(&step, &0).expect("a batch");
+    let id = batch.id().to_owned();
+    batch.add(step.clone().queue("other"), &1).and(batch.seal()).expect("it is sealed");
+    backdate(&id, "-100000");
+    // Its member is only waiting.
+    shop.reports("stuck_batch", &["warning", "was never sealed"]);
+
+    shop.server.command(&["DEL", "shop:other"]);
+    let problem = shop.reports("stuck_batch", &["stuck batches"]);
+    assert!(problem["severity"] == "critical" && problem["command"].to_string().contains(&id), "{problem}");
+}
+
+#[test]
+#[ignore = "slow"]
 fn an_outbox_is_reported_while_its_target_refuses_it() {
     let shop = Shop::new();
     shop.server.command(&["SET", "shop:other", "not a stream"]);
