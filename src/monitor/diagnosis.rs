@@ -121,7 +121,8 @@ impl Snapshot {
                 (Some(error), _) => vec![unreadable(&format!("Group {name}"), error)],
                 // Its status says this much.
                 _ if group.is_skipped => {
-                    jobs::failed(group, check).into_iter().chain(jobs::overdue(group)).collect()
+                    let found = jobs::failed(group, check).into_iter().chain(jobs::overdue(group));
+                    found.map(|problem| jobs::allow_for_another_program(group, problem)).collect()
                 }
                 (None, Some(found)) => shards::problems(group, found, &self.groups, check),
                 // An inspector reads no shards. Such a group needs a leader only if tasks were dispatched to it.

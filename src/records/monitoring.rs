@@ -35,6 +35,11 @@ impl GroupStatus {
         self.has_foreign_holder() && self.lease.remaining.is_none()
     }
 
+    /// Whether another program holds the lease with an expiry, as after a rollback.
+    pub(crate) fn is_led_by_another_program(&self) -> bool {
+        self.has_foreign_holder() && !self.is_taken_for_good()
+    }
+
     /// What to call the leader in a text.
     pub(crate) fn leader_name(&self) -> Option<&str> {
         let leader = self.lease.leader.as_ref()?;

@@ -43,7 +43,8 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
         jobs::paused(group),
         jobs::disagreement(group),
     ];
-    jobs::with_outcome(group, causes.into_iter().flatten().collect())
+    let problems = jobs::with_outcome(group, causes.into_iter().flatten().collect());
+    problems.into_iter().map(|problem| jobs::allow_for_another_program(group, problem)).collect()
 }
 
 /// Another program may do the job under such a lock, so this is only a warning.

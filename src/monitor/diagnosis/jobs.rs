@@ -22,6 +22,10 @@ const BETWEEN_RUNS: Duration = Duration::from_secs(6 * 60);
 /// A deploy rarely interrupts one run this often.
 const MANY_INTERRUPTIONS: usize = 5;
 
+const FOREIGN_CAUSE: &str = "Another program holds its lease, and records no runs here.";
+const FOREIGN_ADVICE: &str =
+    "Check whether that program does the job. To let an instance take over, stop it.";
+
 /// Makes sure that a scheduled job whose work is not being done is critical. The known causes only say why.
 pub(super) fn with_outcome(group: &GroupSnapshot, mut causes: Vec<Problem>) -> Vec<Problem> {
     let now = group.status.now;
@@ -41,6 +45,21 @@ pub(super) fn with_outcome(group: &GroupSnapshot, mut causes: Vec<Problem>) -> V
         None => causes.push(unexplained(group, &outcome).since(since)),
     }
     causes
+}
+
+/// While another program leads, our records cannot show that the work is not being done. So nothing is critical.
+pub(super) fn allow_for_another_program(group: &GroupSnapshot, mut problem: Problem) -> Problem {
+    if problem.severity != Severity::Critical || !group.status.is_led_by_another_program() {
+        return problem;
+    }
+
+    problem.severity = Severity::Warning;
+    if !problem.cause.starts_with(FOREIGN_CAUSE) {
+        problem.cause += &format!(" {FOREIGN_CAUSE}");
+        problem.advice = format!("{FOREIGN_ADVICE} See what the instances did last:");
+        problem.command = Some(GroupAction::ShowHistory.command(group.name()));
+    }
+    problem
 }
 
 /// Without a known cause, it says what was seen last.
@@ -154,7 +173,8 @@ fn last_alive(status: &GroupStatus, run: &RunRecord) -> Option<SystemTime> {
 fn aftermath(status: &GroupStatus, failed: &RunRecord, last: &RunRecord) -> String {
     let backoff = backoff_after(status, last);
     if last.outcome == RunOutcome::Abandoned && backoff.is_none() {
-        return " That instance crashed or lost Redis, and nobody is running the job now.".to_owned();
+        let vacancy = if status.has_foreign_holder() { "" } else { ", and nobody is running the job now" };
+        return format!(" That instance crashed or lost Redis{vacancy}.");
     }
 
     let mut text = String::new();
@@ -309,8 +329,8 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
     let success = last_success(status);
     Some(match &status.lease.leader {
         Some(_) if status.has_foreign_holder() => problem
-            .cause(format!("Another program holds its lease, and records no runs here. {success}"))
-            .advice("Check whether that program does the job. To let an instance take over, stop it."),
+            .cause(format!("{FOREIGN_CAUSE} {success}"))
+            .advice(FOREIGN_ADVICE),
         Some(leader) => problem
             .cause(format!("Its leader, {}, has not started it. {success}", instance_name(&leader.id)))
             .advice(match status.job.is_embedded() {

@@ -11,6 +11,7 @@ mod names;
 mod older;
 mod outputs;
 mod paste;
+mod prefix;
 mod queues;
 mod restarts;
 mod services;

@@ -90,6 +90,24 @@ fn a_group_has_no_leader_only_once_a_handover_would_be_over() {
 }
 
 #[test]
+fn nothing_is_critical_while_another_program_leads() {
+    let mut overdue = scheduled(&[]);
+    overdue.status.next_due = Some(ago(86_400));
+    let mut failing = group(GroupKind::Election);
+    failing.status.failed_terms = Some(failed_terms(20, 5));
+    let unread = GroupSnapshot { is_skipped: true, ..overdue.clone() };
+
+    for mut group in [command(&[(Failed, 60)]), scheduled(&[(Abandoned, 86_400)]), overdue, failing, unread] {
+        group.status.lease.key = "app:shop".to_owned();
+        group.status.lease.remaining = Some(Duration::from_secs(5));
+        assert!(verdicts(group.clone())[0].starts_with("critical"), "one of ours leads");
+        group.status.lease.leader.as_mut().expect("a leader").token = None;
+        let found = verdicts(group);
+        assert!(found[0].starts_with("warning"), "{found:?}");
+    }
+}
+
+#[test]
 fn the_job_of_a_stopped_crontab_gets_the_same_time() {
     let after = |seconds| {
         let mut job = GroupSnapshot { machine_seen: Some(ago(seconds)), ..scheduled(&[]) };
