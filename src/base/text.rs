@@ -86,6 +86,11 @@ pub(crate) fn shell_option(name: &str, value: &str) -> String {
     format!("--{name}{}{}", if value.starts_with('-') { "=" } else { " " }, shell_word(value))
 }
 
+/// Ends a message about a group that was not found. It is empty if the user has given a prefix.
+pub(crate) fn prefix_hint(lease_prefix: Option<&str>) -> &'static str {
+    if lease_prefix.is_none() { "; for a group with a lease prefix, pass --lease-prefix" } else { "" }
+}
+
 /// A command line, with `--lease-prefix` if there is a prefix.
 pub(crate) fn with_prefix_flag(command: &str, lease_prefix: Option<&str>) -> String {
     match lease_prefix {

@@ -1,7 +1,7 @@
 //! `taskrunner forget`.
 
 use crate::base::escape_controls;
-use crate::base::text::with_prefix_flag;
+use crate::base::text::{prefix_hint, with_prefix_flag};
 use crate::cli::args::GroupOptions;
 use crate::cli::output::{CliError, print, usage};
 use crate::runner::Monitor;
@@ -14,8 +14,10 @@ pub(crate) fn run(target: &GroupOptions) -> Result<(), CliError> {
     let found = Monitor::new(target.store()?).forget(group);
     let found = found.map_err(|error| CliError::Runtime(escape_controls(&error.to_string())))?;
     if found.is_empty() {
-        let command = with_prefix_flag("taskrunner groups", target.server.lease_prefix.as_deref());
-        return Err(CliError::Runtime(format!("there is no group {group:?}; {command} lists them")));
+        let prefix = target.server.lease_prefix.as_deref();
+        let command = with_prefix_flag("taskrunner groups", prefix);
+        let hint = prefix_hint(prefix);
+        return Err(CliError::Runtime(format!("there is no group {group:?}; {command} lists them{hint}")));
     }
     print(format!("forgot group {group:?}: {}", found.join(", ")))
 }

@@ -10,10 +10,7 @@ use crate::records::{GroupStatus, RunOutcome, groups};
 pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
     let found = groups(&options.server.store()?)?;
     if found.is_empty() {
-        report(match options.server.lease_prefix {
-            Some(_) => "there are no groups with this lease prefix on this server",
-            None => "there are no groups on this server; for those with a lease prefix, pass --lease-prefix",
-        });
+        report_no_groups(options.server.lease_prefix.as_deref());
         return Ok(());
     }
     let lines = match options.format {
@@ -22,6 +19,13 @@ pub(crate) fn run(options: &GroupsOptions) -> Result<(), CliError> {
             .table(["GROUP", "KIND", "LEADER", "LAST RUN", "NEXT DUE"], found.iter().map(row)),
     };
     print_all(&lines)
+}
+
+pub(super) fn report_no_groups(lease_prefix: Option<&str>) {
+    report(match lease_prefix {
+        Some(_) => "there are no groups with this lease prefix on this server",
+        None => "there are no groups on this server; for those with a lease prefix, pass --lease-prefix",
+    });
 }
 
 fn row(status: &GroupStatus) -> [String; 5] {

@@ -1,8 +1,10 @@
 //! `taskrunner job`: an operator's requests to a scheduled command.
 
+use super::status::report_if_missing;
 use crate::cli::args::JobCommand;
 use crate::cli::output::group_status::control_outcome;
 use crate::cli::output::{CliError, print, report};
+use crate::election::ErrorKind;
 use crate::jobs::{JobControl, control_job};
 use crate::records::group_status;
 
@@ -14,7 +16,12 @@ pub(crate) fn run(command: &JobCommand) -> Result<(), CliError> {
         JobCommand::Abort(target) => (target, JobControl::Abort),
     };
     let store = target.store()?;
-    let has_changed = control_job(&store, &target.group, control)?;
+    let has_changed = control_job(&store, &target.group, control).inspect_err(|error| {
+        // A server that does not answer would cost the time limit again.
+        if error.kind() != ErrorKind::Transient {
+            report_if_missing(&store, &target.group);
+        }
+    })?;
     if control == JobControl::RunNow
         && group_status(&store, &target.group).is_ok_and(|it| it.lease.leader.is_none())
     {

@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use super::groups::report_no_groups;
 use super::shards::is_covered;
 use crate::base::text::{counted, span};
 use crate::base::{Instant, escape_controls, unix_us};
@@ -24,6 +25,9 @@ pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
     let ignored = problems.extract_if(.., |problem| is_ignored(problem, &snapshot, options)).count();
     if let Some(reason) = snapshot.why_unchecked() {
         report(&format!("the server's settings were not checked: {reason}"));
+    }
+    if snapshot.groups.is_empty() && matches!(options.format, Format::Text) {
+        report_no_groups(options.server.lease_prefix.as_deref());
     }
     let lines = match options.format {
         Format::Json => problems.iter().map(|problem| json(problem).end()).collect(),

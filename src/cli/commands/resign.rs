@@ -3,7 +3,8 @@
 use std::thread;
 use std::time::Duration;
 
-use crate::base::text::span;
+use super::status::report_if_missing;
+use crate::base::text::{shell_option, span, with_prefix_flag};
 use crate::base::{Instant, escape_controls};
 use crate::cli::args::ResignOptions;
 use crate::cli::output::{CliError, print, usage};
@@ -23,7 +24,7 @@ pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
     let mut successor = None;
     if let Some(name) = &options.to {
         let status = group_status(&store, group)?;
-        let id = find_instance(&status, name)?;
+        let id = find_instance(&status, name).inspect_err(|_| report_if_missing(&store, group))?;
         if status.lease.leader.is_some_and(|leader| leader.id == id) {
             return say(&format!("{id} leads already"));
         }
@@ -41,6 +42,7 @@ pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
         asked = Some(leader.clone());
     }
     let Some(asked) = asked else {
+        report_if_missing(&store, group);
         let mut message = format!("nobody leads group {group:?}");
         if status.is_some_and(|status| status.kind == Some(GroupKind::Shards)) {
             message += " as a whole, since it has shards; name a job of a crontab as GROUP/JOB";
@@ -69,7 +71,8 @@ pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
     let outcome = match &found.leader {
         Some(leader) => format!("{} leads now", leader.id),
         None if successor.is_some() => {
-            "nobody does; `taskrunner history` shows whether it has tried".to_owned()
+            let target = with_prefix_flag(&shell_option("group", group), store.lease_prefix());
+            format!("nobody does; `taskrunner history {target}` shows whether it has tried")
         }
         None => "nobody leads now; no other instance has taken over".to_owned(),
     };

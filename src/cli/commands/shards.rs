@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::status::report_if_missing;
 use crate::base::{escape_controls, millis};
 use crate::cli::args::ShardsOptions;
 use crate::cli::output::{CliError, Format, JsonObject, print};
@@ -12,7 +13,11 @@ const UNHEALTHY: u8 = 3;
 
 pub(crate) fn run(options: &ShardsOptions) -> Result<(), CliError> {
     let group = options.target.group.as_str();
-    let found = inspect_shards(&options.target.store()?, group)?;
+    let store = options.target.store()?;
+    let found = inspect_shards(&store, group)?;
+    if found.members.is_empty() && matches!(options.format, Format::Text) {
+        report_if_missing(&store, group);
+    }
     match options.format {
         Format::Json => print(as_json(group, &found))?,
         Format::Text => as_text(group, &found).into_iter().try_for_each(print)?,

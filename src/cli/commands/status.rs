@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use super::run::describe_backoff;
 use crate::base::millis;
-use crate::base::text::{span, with_prefix_flag};
+use crate::base::text::{prefix_hint, shell_option, span, with_prefix_flag};
 use crate::cli::args::StatusOptions;
 use crate::cli::output::crontab::{CrontabView, machine_state};
 use crate::cli::output::group_status::{outcome, standby_count, status_json, timestamp, until_due};
@@ -180,11 +180,15 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
         fields.extend(status.standbys.iter().map(|standby| ("standby", standby_text(standby, *now))));
     }
     if status.kind == Some(GroupKind::Shards) {
-        let command = with_prefix_flag("taskrunner shards", store.lease_prefix());
+        let group = shell_option("group", status.label());
+        let command = match store.lease_prefix() {
+            None => format!("`taskrunner shards` with {group}"),
+            prefix => format!("`taskrunner shards {}`", with_prefix_flag(&group, prefix)),
+        };
         let note = if has_jobs {
-            format!("this group is a crontab; `{command}` shows each job's lease")
+            format!("this group is a crontab; {command} shows each job's lease")
         } else {
-            format!("this group has shards; `{command}` shows who holds them")
+            format!("this group has shards; {command} shows who holds them")
         };
         fields.push(("note", note));
     } else if !status.exists && crontab.is_none() {
@@ -219,6 +223,15 @@ fn is_crontab(store: &RedisStore, status: &GroupStatus) -> bool {
     read_crontab(store, &status.lease.key).is_some()
 }
 
+/// Says so if a command has found nothing because there is no such group.
+pub(super) fn report_if_missing(store: &RedisStore, group: &str) {
+    if let Ok(status) = group_status(store, group)
+        && !status.exists
+    {
+        report(&why_missing(store, &status));
+    }
+}
+
 /// Explains a status that does not exist. A sharded group has none once its last instance has stopped cleanly.
 pub(super) fn why_missing(store: &RedisStore, status: &GroupStatus) -> String {
     match read_roster(store, &status.lease.key) {
@@ -227,8 +240,9 @@ pub(super) fn why_missing(store: &RedisStore, status: &GroupStatus) -> String {
             span(roster.seen, status.now)
         ),
         None => format!(
-            "no such group on this server; `{}` lists the groups",
-            with_prefix_flag("taskrunner groups", store.lease_prefix())
+            "no such group on this server; `{}` lists the groups{}",
+            with_prefix_flag("taskrunner groups", store.lease_prefix()),
+            prefix_hint(store.lease_prefix())
         ),
     }
 }

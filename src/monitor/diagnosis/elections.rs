@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::streaks::failing_terms;
 use super::{fences, jobs, services};
-use crate::base::text::{relative, with_prefix_flag};
+use crate::base::text::{prefix_hint, relative, with_prefix_flag};
 use crate::election::model::NO_EXPIRY_ADVICE;
 use crate::election::{GroupKind, Reason, UNSTABLE_TERMS, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
@@ -156,8 +156,9 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
     let advice = match status.exists {
         true => "Start an instance, or read the log of those that are running.".to_owned(),
         false => format!(
-            "Check the name against {}, or start an instance.",
-            with_prefix_flag("taskrunner groups", status.lease_prefix())
+            "Check the name against {}, or start an instance{}.",
+            with_prefix_flag("taskrunner groups", status.lease_prefix()),
+            prefix_hint(status.lease_prefix())
         ),
     };
     Some(problem.since(term.and_then(|term| term.ended_at)).cause(cause).advice(advice))

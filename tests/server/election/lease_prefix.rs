@@ -1,6 +1,7 @@
 //! A lease on the user's own key. `tests/soak.sh prefix` also runs the other tests of the election under a prefix.
 
 mod commands;
+mod hints;
 
 use harness::electors::{LONG, MS, attempts, expect_listeners, follows, leads};
 use harness::{CAP, Server, wait_until};
