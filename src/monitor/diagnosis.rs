@@ -99,7 +99,7 @@ impl Snapshot {
     ///
     /// A requeue covers one task name, back through its streak and then to an hour without a dead letter with the latest one's
     /// error. The letters are only listed if that hour is more than about a day ago, if another group shares the
-    /// stream, or if the latest is the final task of a batch in which members did not succeed.
+    /// stream, if the check runs out of time, or if the latest is the final task of a batch in which members did not succeed.
     ///
     /// # Sampling
     ///

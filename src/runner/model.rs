@@ -64,8 +64,8 @@ pub(crate) use message::{
 pub(crate) use retry::{NextAttempt, TextError};
 pub(crate) use schedule::{DeclaredSchedule, ScheduleRecord};
 pub(crate) use snapshot::{
-    CRASHES, Holder, IdleBatch, Line, NAMED_SUSPECTS, NEW_DEAD_LETTER, NewDeadLetters, Outage, QueueDetails,
-    QueueSnapshots, REPORT_DELAY, StoredSchedules, Wait, WaitReason, WaitingSet, note_if_idle,
+    CRASHES, ErrorCounts, Holder, IdleBatch, Line, NAMED_SUSPECTS, NEW_DEAD_LETTER, NewDeadLetters, Outage,
+    QueueDetails, QueueSnapshots, REPORT_DELAY, StoredSchedules, Wait, WaitReason, WaitingSet, note_if_idle,
 };
 pub(crate) use stats::predicted_wait;
 pub(crate) use streak::{ErrorTally, OutcomeReport, Streak, TaskStreaks, commonest_error};

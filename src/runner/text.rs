@@ -14,6 +14,9 @@ pub(crate) const COULD_NOT_START: &str = "could not start: ";
 /// In the cause of a problem, only a coalescing key follows these words.
 pub(crate) const BEFORE_KEY: &str = " The key is ";
 
+/// In the cause of a problem, only a task's error follows these words.
+pub(crate) const BEFORE_ERROR: &str = " died of an error other than the latest: ";
+
 /// Anybody can write a task's name into a stream, at any length.
 pub(crate) fn task_name(name: Option<&str>) -> String {
     excerpt(name.filter(|name| !name.is_empty()).unwrap_or("(unreadable)"), 200)

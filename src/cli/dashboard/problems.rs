@@ -5,6 +5,7 @@ use std::fmt;
 use super::link::Link;
 use super::source::Source;
 use super::text;
+use crate::runner::text::BEFORE_ERROR;
 use crate::runner::{Problem, ProblemKind, Severity, Snapshot};
 
 /// A colour with a meaning, most urgent first. It displays as a CSS class.
@@ -43,6 +44,11 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
             problem.cause.find(crate::runner::text::BEFORE_KEY).filter(|_| source.hides_payloads)
         {
             problem.cause.truncate(key);
+        }
+        if let Some(words) = problem.cause.find(BEFORE_ERROR) {
+            let mut error = problem.cause.split_off(words + BEFORE_ERROR.len());
+            source.hide_quoted_payload(Some(&mut error));
+            problem.cause += &error;
         }
         let (tone, label) = badge(&problem);
         ProblemRow {

@@ -39,27 +39,51 @@ impl ServerQueues {
         group: &str,
         leader: Option<&Leader>,
     ) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
-        self.read_each(group, |queue, registry| queue.stats().read_with(registry, leader.cloned()))
+        self.with_registry(group, |session, registry| {
+            read_each(session, registry, |queue| queue.stats().read_with(registry, leader.cloned()))
+        })
     }
 
     pub(crate) fn snapshots(&self, group: &str, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {
-        self.read_each(group, |queue, registry| queue.inspection().read_snapshot(registry, leader.cloned()))
+        self.with_registry(group, |session, registry| {
+            let mut snapshots = read_each(session, registry, |queue| {
+                queue.inspection().read_snapshot(registry, leader.cloned())
+            });
+            // The outages get the time that is left once every queue has been read.
+            for (name, queue) in registry.names().zip(registry.queues()) {
+                if let Some(Ok(snapshot)) = snapshots.get_mut(name)
+                    && let Ok(store) = session.store.sibling(&queue)
+                {
+                    session.for_queue(&store).dead_letters().add_outages(snapshot);
+                }
+            }
+            snapshots
+        })
     }
 
-    /// Reads each queue that the group has registered.
-    fn read_each<T>(
+    /// Reads the group's registry and runs `body`, within [`QUEUES_LIMIT`] in all.
+    fn with_registry<T>(
         &self,
         group: &str,
-        read: impl Fn(&mut Session<'_>, &Registry) -> Result<T, Error>,
-    ) -> Result<BTreeMap<String, Result<T, Error>>, Error> {
+        body: impl FnOnce(&mut Session<'_>, &Registry) -> T,
+    ) -> Result<T, Error> {
         self.client(group)?.with_session(|session| {
             session.connection.set_deadline(Instant::now() + QUEUES_LIMIT);
             let registry = session.registry().read()?;
-            let read = |queue| {
-                let store = session.store.sibling(&queue)?;
-                read(&mut session.for_queue(&store), &registry)
-            };
-            Ok(registry.names().map(str::to_owned).zip(registry.queues().map(read)).collect())
+            Ok(body(session, &registry))
         })
     }
+}
+
+/// Reads each queue that the group has registered.
+fn read_each<T>(
+    session: &mut Session<'_>,
+    registry: &Registry,
+    read: impl Fn(&mut Session<'_>) -> Result<T, Error>,
+) -> BTreeMap<String, Result<T, Error>> {
+    let read = |queue| {
+        let store = session.store.sibling(&queue)?;
+        read(&mut session.for_queue(&store))
+    };
+    registry.names().map(str::to_owned).zip(registry.queues().map(read)).collect()
 }

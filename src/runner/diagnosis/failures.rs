@@ -11,7 +11,7 @@ use crate::base::{from_unix_ms, unix_ms};
 use crate::runner::model::{
     NAMED_SUSPECTS, NewDeadLetters, Outage, TaskHistory, TaskInfo, TaskStreaks, UNKNOWN_TASK_WAIT, WaitReason,
 };
-use crate::runner::text::{BEFORE_KEY, NOT_REGISTERED, cause, task_name};
+use crate::runner::text::{BEFORE_ERROR, BEFORE_KEY, NOT_REGISTERED, cause, task_name};
 
 /// A suspect that has run for this long is not blamed, since the task that crashed it may be gone.
 const SURVIVED: Duration = Duration::from_secs(60);
@@ -190,10 +190,14 @@ fn dead_letters(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
         let total = tasks(queue.stats.dead_letters);
         let in_all = if all.len() > 1 { "In all, " } else { "" };
         let which = if position == 0 { "The latest is" } else { "Among them is" };
-        let problem = Problem::warning(ProblemKind::DeadLetters, summary)
+        let latest_error = dead.latest.error.as_deref().unwrap_or_default();
+        let mut problem = Problem::warning(ProblemKind::DeadLetters, summary)
             .since(dead.since)
             .cause(format!("{in_all}{total} failed for good. {which} {name}."))
-            .error(cause(dead.latest.error.as_deref().unwrap_or_default()));
+            .error(cause(latest_error));
+        if let Some((count, error)) = dead.errors.more_frequent_than(latest_error) {
+            problem.cause += &format!(" At least {} of that name{BEFORE_ERROR}{error}", number(count));
+        }
         with_requeue(queue, dead, problem)
     })
 }

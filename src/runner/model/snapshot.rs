@@ -4,14 +4,16 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
+use super::error_pattern::error_pattern;
 use super::history::{LongRun, QueueHistory};
 use super::inspection::TaskInfo;
 use super::limit::LimitInfo;
 use super::listing::DeadLetter;
 use super::schedule::ScheduleInfo;
 use super::stats::Stats;
-use super::streak::{Streak, TaskStreaks};
+use super::streak::{EXAMPLE_CHARS, Streak, TaskStreaks};
 use super::workflow::BatchInfo;
+use crate::base::text::excerpt;
 use crate::runner::error::Error;
 use crate::runner::text::{COULD_NOT_START, UNREADABLE_PAYLOAD, cause};
 
@@ -127,8 +129,28 @@ pub(crate) struct NewDeadLetters {
     pub(crate) since: Option<SystemTime>,
     /// Whether there is more than one.
     pub(crate) are_several: bool,
+    /// Of those that were read.
+    pub(crate) errors: ErrorCounts,
     /// `None` if a name and a time cannot select just these letters.
     pub(crate) outage: Option<Outage>,
+}
+
+/// For each pattern of error, its exact count and an example.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ErrorCounts(BTreeMap<String, (u64, String)>);
+
+impl ErrorCounts {
+    pub(crate) fn add(&mut self, error: &str) {
+        let first = || (0, excerpt(cause(error), EXAMPLE_CHARS));
+        let (count, _) = self.0.entry(error_pattern(error)).or_insert_with(first);
+        *count += 1;
+    }
+
+    /// The count and the example of the most frequent error, if that is more frequent than this one.
+    pub(crate) fn more_frequent_than(&self, error: &str) -> Option<&(u64, String)> {
+        let (own, _) = self.0.get(&error_pattern(error))?;
+        self.0.values().max().filter(|(count, _)| count > own)
+    }
 }
 
 /// The period in which the tasks of one name have been dying: their streak, and each hour before it with the same error.

@@ -10,7 +10,7 @@ use crate::base::text::excerpt;
 use crate::lua::constants::{MAX_KEY_STREAKS, MAX_STREAK_CAUSES};
 use crate::runner::text::cause;
 
-const EXAMPLE_CHARS: usize = 300;
+pub(super) const EXAMPLE_CHARS: usize = 300;
 /// How many coalescing keys of a task an instance follows between two reports.
 const MAX_KEYS: usize = 500;
 

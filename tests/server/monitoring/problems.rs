@@ -6,6 +6,7 @@ mod fences;
 mod gone;
 mod groups;
 mod jobs;
+mod letters;
 mod lives;
 mod names;
 mod older;

@@ -9,9 +9,9 @@ use crate::election::GroupKind;
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::FailedTerms;
 use crate::runner::model::{
-    BatchInfo, DeadLetter, HistoryPoint, Holder, IdleBatch, LimitInfo, Line, LongRun, NewDeadLetters, Outage,
-    QueueDetails, QueueHistory, QueueSnapshot, RunReport, ScheduleInfo, Stats, Streak, TaskHistory, TaskInfo,
-    TaskState, TaskStreaks, Wait, WaitReason,
+    BatchInfo, DeadLetter, ErrorCounts, HistoryPoint, Holder, IdleBatch, LimitInfo, Line, LongRun,
+    NewDeadLetters, Outage, QueueDetails, QueueHistory, QueueSnapshot, RunReport, ScheduleInfo, Stats,
+    Streak, TaskHistory, TaskInfo, TaskState, TaskStreaks, Wait, WaitReason,
 };
 use crate::runner::text::{NOT_REGISTERED, UNREADABLE_PAYLOAD};
 use crate::schedule::Missed;
@@ -174,7 +174,14 @@ pub(super) fn dead_letter(error: &str) -> NewDeadLetters {
         payload: None,
         message: None,
     };
-    NewDeadLetters { latest, batch: None, since: None, are_several: false, outage: None }
+    NewDeadLetters {
+        latest,
+        batch: None,
+        since: None,
+        are_several: false,
+        errors: ErrorCounts::default(),
+        outage: None,
+    }
 }
 
 fn history(depths: &[u64], tasks: Vec<TaskHistory>) -> QueueHistory {

@@ -25,10 +25,13 @@ pub(super) fn is_own(entry: &Entry, keys: &QueueKeys) -> bool {
 ///
 /// A summary gets messages without their payloads, so the payload must not affect the result.
 pub(super) fn cause(entry: &Entry) -> CauseKey {
-    let error = String::from_utf8_lossy(added(entry, "error").unwrap_or_default());
     let before_payload = || name_in(entry, &without_payload(entry.message().or(delayed(entry))?)?);
     let task = before_payload().filter(|name| !name.is_empty()).or_else(|| task_name(entry));
-    (task.unwrap_or_default(), error_pattern(&error))
+    (task.unwrap_or_default(), error_pattern(&error_of(entry)))
+}
+
+pub(super) fn error_of(entry: &Entry) -> String {
+    String::from_utf8_lossy(added(entry, "error").unwrap_or_default()).into_owned()
 }
 
 /// When a task became a dead letter, in Unix ms.

@@ -1,16 +1,18 @@
 -- Reads one step of the dead letters from one id to another.
 -- KEYS: dead letters.
 -- ARGV: XRANGE or XREVRANGE, the ids to begin and to end with, most letters, the length at which a value is cut so that it
--- arrives in time, whether to leave out large payloads (1 or 0), and any number of known task names. Of the letters with such a
--- name, the caller needs only the last one of each group.
--- Returns the stream's length, whether the range may have more letters (1 or 0), and the letters.
+-- arrives in time, whether to leave out large payloads (1 or 0), the group whose errors are counted (or ''), and any number of
+-- known task names. Of the letters with such a name, the caller needs only the last one of each group.
+-- Returns the stream's length, whether the range may have more letters (1 or 0), the letters, and the name and the error of each
+-- omitted letter of the counted group.
 --#include "../includes/streams.lua"
 
 local dead = KEYS[1]
 local command, first, last, most, longest = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]), tonumber(ARGV[5])
 local name_fields = ARGV[6] == '1' and {payload = 'task_name', delayed = 'task'} or {}
+local counted_group = ARGV[7]
 local known_names = {}
-for i = 7, #ARGV do known_names[ARGV[i]] = true end
+for i = 8, #ARGV do known_names[ARGV[i]] = true end
 
 -- Other producers may put the payload before the name. Such a message is sent whole.
 local function without_payload(message, name_field)
@@ -39,15 +41,29 @@ local function known_name_and_group(fields)
   -- The name may be that of a nested object.
   if (string.find(message, '{', 2, true) or before_name) < before_name then return nil end
   local name = string.match(message, '^([^"\\]*)"', before_name + 1)
-  return known_names[name] and name .. '"' .. group
+  return known_names[name] and name, group
+end
+
+-- Errors are told apart by their two ends.
+local function short_error(fields)
+  local text = fields[#fields]
+  return #text > 1000 and string.sub(text, 1, 500) .. string.sub(text, -500) or text
 end
 
 local ids, letters, last_ids = {}, {}, {}
+local omitted = {}
 local _, has_more = walk_stream(command, dead, first, last, most, function(id, fields)
   ids[#ids + 1], letters[id] = id, fields
-  local known = next(known_names) and known_name_and_group(fields)
-  if not known then return end
-  if last_ids[known] then letters[last_ids[known]] = nil end
+  if not next(known_names) then return end
+  local name, group = known_name_and_group(fields)
+  if not name then return end
+
+  local known = name .. '"' .. group
+  local previous = last_ids[known]
+  if previous then
+    if group == counted_group then table.insert(omitted, {name, short_error(letters[previous])}) end
+    letters[previous] = nil
+  end
   last_ids[known] = id
 end)
 
@@ -55,4 +71,4 @@ local found = {}
 for _, id in ipairs(ids) do
   if letters[id] then found[#found + 1] = {id, shortened(letters[id])} end
 end
-return {redis.call('XLEN', dead), has_more and 1 or 0, found}
+return {redis.call('XLEN', dead), has_more and 1 or 0, found, omitted}

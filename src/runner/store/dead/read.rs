@@ -39,6 +39,8 @@ pub(super) struct LetterRead<'a> {
     /// Task names that the caller has seen already. To keep the reply small, the server may leave out their letters,
     /// except for the last one of each name.
     pub(super) known_names: &'a [String],
+    /// Whether it returns the errors of the letters that it leaves out.
+    pub(super) lists_omitted_errors: bool,
 }
 
 /// The reply to a [`LetterRead`].
@@ -46,6 +48,8 @@ pub(super) struct LetterBatch {
     pub(super) stream_length: u64,
     pub(super) has_more: bool,
     pub(super) letters: Vec<Entry>,
+    /// The task name and the error of each letter of this group that was left out.
+    omitted_errors: Vec<(String, String)>,
 }
 
 impl LetterRead<'_> {
@@ -57,15 +61,19 @@ impl LetterRead<'_> {
             SortOrder::NewestFirst => "XREVRANGE",
         };
         let mut eval = READ_DEAD_LETTERS.eval_with(&[key], &[command, self.from, self.to]);
-        eval.arg(self.count).arg(MAX_BYTES).arg(self.skips_payloads).arg(self.known_names);
+        eval.arg(self.count).arg(MAX_BYTES).arg(self.skips_payloads);
+        eval.arg(if self.lists_omitted_errors { &*session.keys.group } else { "" }).arg(self.known_names);
 
-        let (stream_length, has_more, letters): (_, _, Vec<Value>) =
+        let (stream_length, has_more, letters, omitted): (_, _, Vec<Value>, Vec<(String, Vec<u8>)>) =
             session.query(key, &eval).map_err(|error| not_read(key, error))?;
         let letters = Option::from_iter(letters.into_iter().map(Entry::from_value));
+        let omitted =
+            omitted.into_iter().map(|(task, error)| (task, String::from_utf8_lossy(&error).into_owned()));
         Ok(LetterBatch {
             stream_length,
             has_more,
             letters: letters.ok_or_else(|| not_read(key, malformed()))?,
+            omitted_errors: omitted.collect(),
         })
     }
 }
@@ -85,6 +93,8 @@ pub(super) struct Selection<'a> {
     /// As in a [`LetterRead`].
     pub(super) skips_payloads: bool,
     pub(super) known_names: Vec<String>,
+    /// As in the last part's [`LetterBatch`].
+    pub(super) omitted_errors: Vec<(String, String)>,
 }
 
 impl<'a> Selection<'a> {
@@ -134,6 +144,7 @@ impl<'a> Selection<'a> {
             next_size: MAX_ENTRIES,
             skips_payloads: false,
             known_names: Vec::new(),
+            omitted_errors: Vec::new(),
         })
     }
 
@@ -147,8 +158,10 @@ impl<'a> Selection<'a> {
             count: mem::replace(&mut self.next_size, MAX_ENTRIES),
             skips_payloads: self.skips_payloads,
             known_names: &self.known_names,
+            lists_omitted_errors: true,
         };
-        let LetterBatch { mut letters, has_more, .. } = read.send(session)?;
+        let LetterBatch { mut letters, has_more, omitted_errors, .. } = read.send(session)?;
+        self.omitted_errors = omitted_errors;
 
         // Go on behind the last letter (`(` excludes it), or with the next range if this one is exhausted.
         match letters.last() {

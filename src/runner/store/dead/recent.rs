@@ -9,15 +9,16 @@ use std::ops::Range;
 use std::time::SystemTime;
 
 use super::DeadLetterStore;
-use super::letter::{cause, died_at, is_own, task_name};
+use super::letter::{cause, died_at, error_of, is_own, task_name};
 use super::read::{LetterRead, MAX_ENTRIES, Selection, SortOrder};
-use crate::base::{from_unix_ms, unix_ms};
+use crate::base::{from_unix_ms, log, unix_ms};
 use crate::runner::error::Error;
 use crate::runner::model::{
-    DeadLetter, DeadLetterFilter, Entry, NEW_DEAD_LETTER, NewDeadLetters, Outage, REPORT_DELAY, TaskStreaks,
-    error_pattern,
+    DeadLetter, DeadLetterFilter, Entry, ErrorCounts, NEW_DEAD_LETTER, NewDeadLetters, Outage, QueueSnapshot,
+    REPORT_DELAY, TaskStreaks, error_pattern,
 };
 use crate::runner::store::Session;
+use crate::runner::store::reply::parse_id;
 
 /// How many reads the search for new letters takes from the newest back. It then reads the oldest ones, too.
 const NEWEST_READS: usize = 10;
@@ -27,20 +28,29 @@ const MAX_NAMES: usize = 10;
 const MAX_READS: u32 = 30;
 
 impl DeadLetterStore<'_> {
-    /// For each task name, this group's letters of the last hour, if a requeue would run any. The latest comes first.
-    /// Each name gets its outage, unless other groups read the stream or the search for its start gives up.
-    pub(in crate::runner::store) fn list_new(
+    /// Gives each name with new letters its outage, unless other groups read the stream or the search gives up.
+    ///
+    /// This can take hundreds of reads, and only improves the advice. So it comes after all else that shares its deadline,
+    /// and a failure is only logged.
+    pub(crate) fn add_outages(&mut self, queue: &mut QueueSnapshot) {
+        let details = &mut queue.details;
+        if let Err(error) = self.find_outages(&mut details.dead_letters, &details.streaks) {
+            log::debug!("gave up the search for the start of an outage: {error}");
+        }
+    }
+
+    fn find_outages(
         &mut self,
+        names: &mut [NewDeadLetters],
         streaks: &BTreeMap<String, TaskStreaks>,
-    ) -> Result<Vec<NewDeadLetters>, Error> {
-        let mut names = self.names_of_new_letters()?;
+    ) -> Result<(), Error> {
         // An outage only serves to suggest a requeue command, and that cannot select the letters of just one group.
         if names.is_empty() || self.is_shared()? {
-            return Ok(names);
+            return Ok(());
         }
 
-        let all_names = task_names(&names);
-        for NewDeadLetters { latest, outage, .. } in &mut names {
+        let all_names = task_names(names);
+        for NewDeadLetters { latest, outage, .. } in names {
             let (Some(task), Some(failed_at)) = (&latest.task, latest.failed_at) else { continue };
             // The outage was under way when its streak of failures began, or else at the latest letter.
             let streak = streaks.get(task).and_then(|streaks| streaks.runs.as_ref());
@@ -58,20 +68,29 @@ impl DeadLetterStore<'_> {
             };
             *outage = search.run(under_way_at)?;
         }
-        Ok(names)
+        Ok(())
     }
 
-    /// An entry for each task name among this group's letters of the last hour, without its outage. If [`NEWEST_READS`]
-    /// reads do not reach the start of the hour, it reads the oldest letters once, and skips those in between.
-    fn names_of_new_letters(&mut self) -> Result<Vec<NewDeadLetters>, Error> {
+    /// For each task name, this group's letters of the last hour, if a requeue would run any. The latest comes first, and
+    /// none has its outage yet.
+    ///
+    /// If [`NEWEST_READS`] reads do not reach the start of the hour, it reads the oldest letters once, and skips those in between.
+    pub(in crate::runner::store) fn list_new(&mut self) -> Result<Vec<NewDeadLetters>, Error> {
         let own = DeadLetterFilter::all().own_group().newer_than(NEW_DEAD_LETTER);
         let mut names = Vec::new();
 
         let mut newest = Selection::begin(&mut self.session, &own, SortOrder::NewestFirst)?;
         newest.skips_payloads = true;
+        let mut read_back_to = None;
         for _ in 0..NEWEST_READS {
             let Some(letters) = newest.next(&mut self.session)? else { return Ok(names) };
             self.add_to_names(&letters, &mut names)?;
+            for (task, error) in &newest.omitted_errors {
+                if let Some(known) = names.iter_mut().find(|known| known.latest.task.as_ref() == Some(task)) {
+                    known.errors.add(error);
+                }
+            }
+            read_back_to = letters.last().and_then(|letter| parse_id(&letter.id)).or(read_back_to);
             // From now on, the server can leave out most letters of these names.
             newest.known_names = task_names(&names);
         }
@@ -79,6 +98,8 @@ impl DeadLetterStore<'_> {
         let mut oldest = Selection::begin(&mut self.session, &own, SortOrder::OldestFirst)?;
         oldest.skips_payloads = true;
         let mut letters = oldest.next(&mut self.session)?.unwrap_or_default();
+        // No letter may count twice.
+        letters.retain(|letter| read_back_to.is_none() || parse_id(&letter.id) < read_back_to);
         // `add_to_names` takes the newest first.
         letters.reverse();
         self.add_to_names(&letters, &mut names)?;
@@ -86,7 +107,7 @@ impl DeadLetterStore<'_> {
     }
 
     /// Adds letters, which are sorted newest first, to the entries of their task names. A name's first letter that is not
-    /// superseded creates its entry, up to [`MAX_NAMES`]. Its older letters only move the entry's `since` back.
+    /// superseded creates its entry, up to [`MAX_NAMES`]. Its older letters add their errors, and move `since` back.
     fn add_to_names(&mut self, letters: &[Entry], names: &mut Vec<NewDeadLetters>) -> Result<(), Error> {
         let tasks = Vec::from_iter(letters.iter().map(task_name));
         let has_new_name = tasks.iter().any(|task| names.iter().all(|known| known.latest.task != *task));
@@ -99,13 +120,17 @@ impl DeadLetterStore<'_> {
             if let Some(known) = names.iter_mut().find(|known| known.latest.task == task) {
                 known.since = known.since.min(since);
                 known.are_several |= *known.latest.id != *letter.id;
+                known.errors.add(&error_of(letter));
             } else if names.len() < MAX_NAMES && !superseded.iter().any(|id| **id == *letter.id) {
+                let mut errors = ErrorCounts::default();
+                errors.add(&error_of(letter));
                 names.push(NewDeadLetters {
                     latest: DeadLetter::new(letter),
                     // Set if the task was the final task of a batch.
                     batch: letter.finished_batch(),
                     since,
                     are_several: false,
+                    errors,
                     outage: None,
                 });
             }
@@ -189,6 +214,7 @@ impl OutageSearch<'_> {
                 count: MAX_ENTRIES,
                 skips_payloads: true,
                 known_names,
+                lists_omitted_errors: false,
             };
             let batch = read.send(&mut self.session)?;
 

@@ -89,6 +89,7 @@ impl DeadLetterStore<'_> {
             count: LETTERS_PER_STEP,
             skips_payloads: true,
             known_names: &[],
+            lists_omitted_errors: false,
         };
         read.send(&mut self.session)
     }

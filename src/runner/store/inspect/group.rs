@@ -70,7 +70,9 @@ impl InspectionStore<'_> {
         let default = Queue::default().name_in(&self.session.keys.group);
         let mut read = |name: &str| {
             self.with_queue_in(&registry, &Queue::named(name), |queue| {
-                queue.session.inspection().read_snapshot(&registry, leader.cloned())
+                let mut snapshot = queue.session.inspection().read_snapshot(&registry, leader.cloned())?;
+                queue.session.dead_letters().add_outages(&mut snapshot);
+                Ok(snapshot)
             })
         };
 

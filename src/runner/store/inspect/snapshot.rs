@@ -50,7 +50,7 @@ type SetReply = (u64, Option<f64>);
 
 impl InspectionStore<'_> {
     /// Fails only if the statistics cannot be read. The snapshot has the details that could be read, and the last error
-    /// of the others, unless that is a missing permission.
+    /// of the others, unless that is a missing permission. Its dead letters have no outages yet.
     pub(crate) fn read_snapshot(
         &mut self,
         registry: &Registry,
@@ -218,7 +218,7 @@ impl InspectionStore<'_> {
         }
         // Dead letters matter only while the latest one is recent.
         if stats.last_dead_letter.is_some_and(|at| Some(at + NEW_DEAD_LETTER) > details.now) {
-            details.dead_letters = self.session.dead_letters().list_new(&details.streaks)?;
+            details.dead_letters = self.session.dead_letters().list_new()?;
         }
         if stats.unhandled > 0 {
             self.add_unhandled(details)?;
