@@ -158,7 +158,8 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
         false => format!(
             "Check the name against {}, or start an instance{}.",
             with_prefix_flag("taskrunner groups", status.lease_prefix()),
-            prefix_hint(status.lease_prefix())
+            // A task queue cannot have a prefix.
+            if group.queues.is_empty() { prefix_hint(status.lease_prefix()) } else { "" }
         ),
     };
     Some(problem.since(term.and_then(|term| term.ended_at)).cause(cause).advice(advice))

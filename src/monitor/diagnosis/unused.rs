@@ -33,8 +33,10 @@ impl Snapshot {
             return problem;
         }
         let forget = with_prefix_flag(&GroupAction::Forget.command(name), group.status.lease_prefix());
+        // Beside another program, "it" would seem to mean that one.
+        let subject = if group.status.has_foreign_holder() { "the group's instances are" } else { "it is" };
         let offer =
-            format!("If it is gone for good, run {forget} to delete its history, schedules and pauses.");
+            format!("If {subject} gone for good, run {forget} to delete its history, schedules and pauses.");
         if problem.command.is_some() {
             // The last sentence introduces that command.
             let at = problem.advice.rfind(". ").map_or(0, |end| end + 2);

@@ -38,7 +38,7 @@ fn a_command_hints_at_the_flag_only_if_it_lacks_it_and_finds_no_group() {
         ("status --group leader", 0),
         ("history --group leader", 0),
         ("shards --group leader", 0),
-        ("job pause --group leader", 1),
+        ("job pause --group leader", 2),
         ("forget --group leader", 1),
     ];
     for (line, expected) in lines {
