@@ -196,7 +196,7 @@ impl RedisStore {
         let mut infos =
             vec![own.map_err(|error| Error::reading("check the server of", group.name(), error))?];
         if self.is_cluster() {
-            let routes = crate::records::store::lend_records(self)?.routes();
+            let routes = crate::records::store::lend_records(self)?.routes(group.lease());
             let end = Instant::now() + CHECK_LIMIT;
             let routes = routes.iter().take_while(|_| Instant::now() < end);
             // One node that hangs must leave time for the others.

@@ -97,6 +97,20 @@ impl Connection {
         self.complete(request, None, self.route_for(request), sent.0, deadline)
     }
 
+    /// Sends a command without a key to the node that `CLUSTER SLOTS` has named, and to no other. An empty host stands
+    /// for that of the last call.
+    pub(crate) fn call_node(&mut self, host: &str, port: i64, command: &Cmd, deadline: &Deadline) -> Reply {
+        let host = match (host, &self.last_server) {
+            ("", Some(Address::Tcp { host, .. })) => host,
+            _ => host,
+        };
+        let node = Address::parse(host, &port.to_string()).ok_or_else(|| self.unexpected_reply())?;
+        let route = Route { node: Some(node), ..Route::default() };
+        let pipeline = Pipeline { request: &Request::one("", command), pending: &[0], wait: None };
+        let mut attempt = self.exchange(&route, pipeline, deadline);
+        self.reply("it", attempt.address.as_ref(), attempt.results.swap_remove(0))
+    }
+
     /// Executes further commands over the connection of the last call, and only there: what they ask for would be wrong at
     /// another server. `None` if that connection is not kept.
     pub(crate) fn call_again(

@@ -106,7 +106,7 @@ pub(crate) fn in_two_slots(lease: &str) -> [String; 2] {
     ["a", "b"].map(|tag| format!("{lease}:check:{{{tag}}}"))
 }
 
-/// An unused key that an election's ACL allows. It only routes a request to a cluster node, which varies with `label`.
+/// An unused key that an ACL for the whole prefix allows. It only routes a request to a cluster node, which varies with `label`.
 pub(crate) fn route(prefix: Option<&str>, label: &str) -> String {
     format!("{}{STANDARD_PREFIX}{label}", prefix.unwrap_or_default())
 }

@@ -64,6 +64,16 @@ struct RedisRecords {
     fallback: Option<Fallback>,
 }
 
+/// A server to scan.
+struct Primary {
+    /// A key that it serves.
+    route: String,
+    /// One of its ranges of slots.
+    slots: RangeInclusive<i64>,
+    /// Its host and port, if a cluster has named them.
+    address: Option<(String, i64)>,
+}
+
 /// The election's connection. It can outlast a login, so a leader may have it and be unable to open another.
 struct Fallback {
     leadership: Leadership,
@@ -214,14 +224,19 @@ impl RecordSession for RedisRecords {
     }
 
     #[cfg(feature = "runner")]
-    fn routes(&mut self) -> Vec<String> {
-        self.key_on_each_node().into_iter().flatten().map(|(key, _)| key).collect()
+    fn routes(&mut self, lease: &str) -> Vec<String> {
+        // The ACL may need more of the lease key than its prefix. A hash tag would put all routes on one node.
+        let before_tag = lease.find('{').unwrap_or(lease.len());
+        let prefix = self.lease_prefix.as_ref().and_then(|prefix| lease.get(..before_tag.max(prefix.len())));
+        self.primaries(prefix).into_iter().flatten().map(|node| node.route).collect()
     }
 
     fn leases(&mut self) -> Result<LeaseScan, CallError> {
-        let (mut scan, nodes) = (LeaseScan::default(), self.key_on_each_node()?);
-        for (route, slots) in &nodes {
-            if let Err(error) = self.scan_node(route, &mut scan) {
+        let prefix = self.lease_prefix.clone();
+        let nodes = self.primaries(prefix.as_deref())?;
+        let mut scan = LeaseScan::default();
+        for node @ Primary { slots, .. } in &nodes {
+            if let Err(error) = self.scan_node(node, &mut scan) {
                 scan.missed
                     .push((format!("(those in cluster slots {}-{})", slots.start(), slots.end()), error));
             }
@@ -297,18 +312,31 @@ impl RedisRecords {
         self.fallback.as_mut().filter(|it| it.leadership.group().is_some_and(|group| group.lease() == lease))
     }
 
-    /// Scans the node that serves this key.
-    fn scan_node(&mut self, route: &str, scan: &mut LeaseScan) -> Result<(), CallError> {
-        if self.is_cluster {
-            // SCAN has no key and is never redirected, so this finds the node for it.
-            self.call::<Value>(route, cmd("PTTL").arg(route))?;
+    fn scan_node(&mut self, node: &Primary, scan: &mut LeaseScan) -> Result<(), CallError> {
+        let route = &node.route;
+        let mut by_address = None;
+        // SCAN has no key and is never redirected, so this finds the node for it.
+        if self.is_cluster
+            && let Err(error) = self.call::<Value>(route, cmd("PTTL").arg(route))
+        {
+            // The ACL may allow only some of the keys under a lease prefix.
+            let is_denied = self.lease_prefix.is_some() && error.code() == Some(ErrorCode::NoKeyPermission);
+            by_address = Some(node.address.as_ref().filter(|_| is_denied).ok_or(error)?);
         }
+
         let (pattern, mut cursor) = (keys::scan_pattern(self.lease_prefix.as_deref()), "0".to_owned());
         loop {
             scan.steps += 1;
             let keys: Vec<Vec<u8>>;
-            (cursor, keys) =
-                self.call(route, cmd("SCAN").arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]))?;
+            let mut step = cmd("SCAN");
+            step.arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]);
+            (cursor, keys) = match by_address {
+                Some((host, port)) => {
+                    let reply = self.connection.call_node(host, *port, &step, &self.call_deadline());
+                    self.parse(reply)?
+                }
+                None => self.call(route, &step)?,
+            };
             let texts = keys.iter().filter_map(|key| str::from_utf8(key).ok());
             for key in texts.filter_map(|key| keys::recognize(self.lease_prefix.as_deref(), key)) {
                 scan.add(key);
@@ -319,13 +347,15 @@ impl RedisRecords {
         }
     }
 
-    /// For each primary, a key that it serves and that an election's ACL allows, and one of its ranges of slots.
-    fn key_on_each_node(&mut self) -> Result<Vec<(String, RangeInclusive<i64>)>, CallError> {
-        let prefix = self.lease_prefix.clone();
-        let route = |label: &str| keys::route(prefix.as_deref(), label);
-        let single = vec![(route(""), 0..=16383)];
-        // A prefix with a hash tag puts all groups on one node.
-        if !self.is_cluster || prefix.as_deref().is_some_and(keys::has_hash_tag) {
+    /// The primaries that can have keys with this prefix.
+    fn primaries(&mut self, prefix: Option<&str>) -> Result<Vec<Primary>, CallError> {
+        let route = |label: &str| keys::route(prefix, label);
+        let single = vec![Primary { route: route(""), slots: 0..=16383, address: None }];
+        // A prefix with a hash tag puts all groups on one node, which its route finds if the ACL allows that.
+        let only_slot = prefix
+            .filter(|prefix| keys::has_hash_tag(prefix))
+            .map(|prefix| i64::from(slot(prefix.as_bytes())));
+        if !self.is_cluster || only_slot.is_some() && !self.is_denied(&route(""))? {
             return Ok(single);
         }
         let mut ask = |key: &str| self.call::<Vec<Vec<Value>>>(key, cmd("CLUSTER").arg("SLOTS"));
@@ -348,16 +378,27 @@ impl RedisRecords {
         for range in &ranges {
             match &range[..] {
                 [Value::Int(first @ 0..16384), Value::Int(last), primary, ..] if first <= last => {
-                    nodes.insert(format!("{primary:?}"), *first..=*last);
+                    let slots = *first..=*last;
+                    if only_slot.is_none_or(|slot| slots.contains(&slot)) {
+                        nodes.insert(format!("{primary:?}"), (slots, address_of(primary)));
+                    }
                 }
                 _ => return Err(self.connection.unexpected_reply()),
             }
         }
         let keys = (0..u32::MAX).map(|number| route(&number.to_string()));
-        let found = nodes.into_values().filter_map(|slots| {
-            Some((keys.clone().find(|key| slots.contains(&i64::from(slot(key.as_bytes()))))?, slots))
+        let found = nodes.into_values().filter_map(|(slots, address)| {
+            let route = keys.clone().find(|key| slots.contains(&i64::from(slot(key.as_bytes()))))?;
+            Some(Primary { route, slots, address })
         });
         Ok(found.collect())
+    }
+
+    fn is_denied(&mut self, key: &str) -> Result<bool, CallError> {
+        match self.call::<Value>(key, cmd("PTTL").arg(key)) {
+            Err(error) if error.code() == Some(ErrorCode::NoKeyPermission) => Ok(true),
+            reply => reply.map(|_| false),
+        }
     }
 
     /// The reply to a [`RecordQuery`] for these groups.
@@ -383,14 +424,23 @@ impl RedisRecords {
     }
 
     fn send(&mut self, request: &Request) -> Vec<Reply> {
-        let deadline =
-            Deadline::new(self.deadline.min(Instant::now() + CALL_LIMIT), &self.connection.waker());
-        self.connection.call(request, &deadline)
+        self.connection.call(request, &self.call_deadline())
+    }
+
+    fn call_deadline(&self) -> Deadline {
+        Deadline::new(self.deadline.min(Instant::now() + CALL_LIMIT), &self.connection.waker())
     }
 
     fn parse<T: FromRedisValue>(&self, reply: Reply) -> Result<T, CallError> {
         T::from_redis_value(reply?).map_err(|_| self.connection.unexpected_reply())
     }
+}
+
+/// The host and the port of a node in the reply to `CLUSTER SLOTS`. The host is empty if the node does not know it.
+fn address_of(node: &Value) -> Option<(String, i64)> {
+    let [host, Value::Int(port), ..] = node.as_sequence()? else { return None };
+    let host = Option::<String>::from_redis_value_ref(host).ok()?;
+    Some((host.unwrap_or_default(), *port))
 }
 
 /// A record with the fields that have a value.

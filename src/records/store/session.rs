@@ -68,9 +68,9 @@ pub(crate) trait RecordSession: Send {
         Ok(false)
     }
 
-    /// A key on each primary. Empty if they cannot be listed.
+    /// A key on each primary that a user of this lease key may name. Empty if they cannot be listed.
     #[cfg(feature = "runner")]
-    fn routes(&mut self) -> Vec<String> {
+    fn routes(&mut self, _lease: &str) -> Vec<String> {
         Vec::new()
     }
 

@@ -37,7 +37,7 @@ pub(crate) struct Connection {
     any_node: Option<Address>,
     /// From when a call may ask all nodes for its slot again, after one has done so in vain.
     pub(super) next_search_at: Instant,
-    last_server: Option<Address>,
+    pub(super) last_server: Option<Address>,
     waker: Waker,
     pub(crate) guard: ChangeGuard,
 }

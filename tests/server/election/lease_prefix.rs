@@ -1,5 +1,6 @@
 //! A lease on the user's own key. `tests/soak.sh prefix` also runs the other tests of the election under a prefix.
 
+mod cluster;
 mod commands;
 mod hints;
 
