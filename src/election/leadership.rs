@@ -509,6 +509,12 @@ impl Leadership {
         }
     }
 
+    /// Like [`work_began`](Self::work_began), for a task runner's chores, which the heartbeat does not watch.
+    pub(crate) fn chores_began(&self) {
+        self.shared.lock().is_working = true;
+        self.with_heartbeat(Heartbeat::chores_began);
+    }
+
     /// Notes that the leader work has returned, so that the heartbeat does not take its silence for a hang.
     pub(crate) fn work_returned(&self) {
         let mut state = self.shared.lock();

@@ -54,13 +54,14 @@ use driver::election::Election;
 pub(crate) use driver::election::ElectionSetup;
 pub(crate) use handle::ElectionHandle;
 use handle::new_shared_state;
-pub(crate) use settings::{Settings, WorkKind};
+pub(crate) use settings::Settings;
 pub(crate) use stop::{SLACK, Stopper};
 use thread::ElectorId;
 #[cfg(test)]
 pub(crate) use thread::IS_FORKED;
 pub(crate) use thread::ThreadRole;
 use warnings::Warnings;
+pub(crate) use work::WorkKind;
 pub(crate) use work::service::{ServiceError, StopResult, service_work};
 use work::threads::WorkThreads;
 use work::{LeaderWork, WorkFunction};
@@ -84,7 +85,7 @@ pub(crate) struct Runtime {
     pub(crate) reports: Reports,
     pub(crate) warnings: Warnings,
     common: Arc<CommonState>,
-    work: Option<WorkFunction>,
+    work: Option<(WorkKind, WorkFunction)>,
     /// Suppresses the warning about leader work and guards that outlast their lease.
     ignores_late_work: bool,
     /// Whether the shards' coordinator has ended without a stop.
@@ -106,7 +107,7 @@ pub(crate) struct Started {
 impl Runtime {
     /// Checks the settings, and starts the threads of the driver and the callbacks. No election runs until `add`.
     pub(crate) fn start(mut settings: Settings) -> Result<Started, Error> {
-        let work = settings.work()?;
+        let work = settings.work_kind().zip(settings.work()?);
         settings.log_replaced_functions();
         let timing = settings.options.check()?;
         let group = settings.checked_group()?;

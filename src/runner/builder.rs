@@ -424,7 +424,10 @@ impl Builder {
     }
 
     /// Sets options of the [elector](election::Builder), except the leader work, which the task runner needs for
-    /// itself.
+    /// itself. A second call replaces all options of the first, with a warning.
+    ///
+    /// The leader's chores, such as enqueuing delayed tasks, wait at most 5 s for `on_promote`. A `heartbeat` watches
+    /// neither them nor the tasks, but only a job that you run beside them.
     ///
     /// # Examples
     ///

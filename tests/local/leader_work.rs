@@ -298,25 +298,6 @@ fn leader_work_begins_when_the_callback_for_promotions_has_returned() {
 }
 
 #[test]
-fn a_callback_that_blocks_delays_only_the_leader_work_and_is_reported() {
-    let (release, released) = bounded::<()>(0);
-    let (begun, begins) = bounded(1);
-    let elector = steady(&MemoryStore::new())
-        .on_promote(move |_| _ = released.recv())
-        .lead(move |_| Ok(begun.send(())?))
-        .start()
-        .expect("good options");
-    let leadership = leads(&elector);
-    let error = elector.on_error().recv_timeout(CAP).expect("it is reported");
-    assert_eq!(error.kind(), ErrorKind::Overrun);
-    assert!(error.to_string().contains("on_promote"), "{error}");
-    assert!(leadership.is_valid() && begins.is_empty());
-    drop(release);
-    begins.recv_timeout(CAP).expect("the work begins");
-    elector.stop().expect("the memory store answers");
-}
-
-#[test]
 fn periodic_work_that_fails_or_loses_its_leadership_is_done_by_the_next_that_asks() {
     const PERIOD: Duration = Duration::from_secs(3600);
     let store = MemoryStore::new();

@@ -50,6 +50,10 @@ pub(super) enum Bug {
     StartAwaitedForever,
     /// An instance contends although a callback is stuck.
     StuckCallbackIgnored,
+    /// An instance keeps a term whose work waits for a stuck notification.
+    HeldUpWorkKeepsTerm,
+    /// It gives such a term up at once.
+    SlowNotificationCostsTerm,
     /// An instance still yields after its stuck callback has returned.
     BlockedForGood,
     /// An instance whose clean-up has panicked contends again without a pause.
@@ -451,6 +455,8 @@ fn every_planted_bug_breaks_its_promise() {
         (DrainOnlyStepsDown, Within, "contends while it is no candidate"),
         // Somebody does the job.
         (StuckCallbackIgnored, Within, "contends while a callback is stuck"),
+        (HeldUpWorkKeepsTerm, Within, "its work cannot start"),
+        (SlowNotificationCostsTerm, Within, "a notification that is only slow"),
         (BlockedForGood, Within, "nobody leads"),
         (FailedCleanUpIgnored, Within, "contends during its pause"),
         (FailureIgnored, Within, "its job is Failed"),

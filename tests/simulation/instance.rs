@@ -56,6 +56,8 @@ pub(super) struct Instance {
     pub(super) sends: (u64, Nanos),
     pub(super) work: Option<Work>,
     pub(super) callbacks: Option<PendingCallbacks>,
+    /// Whether a callback that only notifies is stuck, so that the work of a new term cannot start.
+    pub(super) has_stuck_notification: bool,
     pub(super) clean_ups_panic_until: Nanos,
     /// Until then, each of its jobs fails, or hangs.
     pub(super) jobs_broken_until: Nanos,
@@ -123,6 +125,8 @@ pub(super) struct Work {
     pub(super) is_leaving: bool,
     /// While its start has not returned: how long a step-down waits for that.
     pub(super) starting_until: Option<Instant>,
+    /// Since when it has waited for a stuck notification.
+    pub(super) held_up_since: Option<Instant>,
     /// When its grace period begins. Never during the term.
     pub(super) grace_from: Instant,
     /// It has outlived its grace period.
@@ -146,6 +150,7 @@ impl Work {
             token,
             is_leaving: false,
             starting_until: None,
+            held_up_since: None,
             grace_from: Instant::NEVER,
             overran: false,
             condition: JobCondition::Healthy,
@@ -187,6 +192,7 @@ impl Instance {
             sends: (0, 0),
             work: None,
             callbacks: None,
+            has_stuck_notification: false,
             clean_ups_panic_until: 0,
             jobs_broken_until: 0,
             jobs_hang: false,

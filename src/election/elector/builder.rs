@@ -174,7 +174,9 @@ impl Builder {
     /// An elector never runs the work twice at once, so it can own and change a file or a connection. That state carries
     /// over to this instance's next term, even after a panic.
     ///
-    /// If there is a callback for promotions, the work of a term begins when it has returned.
+    /// If there is a callback for promotions, the work of a term begins when it has returned. A wait of 5 s is reported, and
+    /// the log repeats the warning. The term goes on, since the callback may be warming up. To hand over if it hangs, set a
+    /// [`heartbeat`](Self::heartbeat) and call [`Leadership::alive`] in the callback.
     ///
     /// If the work returns `Ok(())` before its term ends, it is done for this term, and this instance goes on leading. If it
     /// returns an error or panics, that is reported, and this instance steps down and does not contend for one `wait`.
@@ -306,6 +308,8 @@ impl Builder {
     /// its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
     /// has run for the grace period. Until that first call the option does nothing, which is logged once as a warning.
     ///
+    /// A task runner's chores are not watched, since each of their calls has a timeout. A job that you run beside them is.
+    ///
     /// All threads of a job share one heartbeat, so a hang goes unnoticed while any of them is in `sleep`. A thread that
     /// is not part of the job should wait with `lost().recv_timeout(duration)` instead. If only the sleep of a thread
     /// that never calls `alive()` covers the silence of another, that is logged once.
@@ -408,8 +412,11 @@ impl Builder {
     /// and return. On any other thread they wait for `on_demote`, so a job that it joins must call
     /// [`Leadership::step_down`] instead.
     ///
-    /// With `false`, the callbacks only notify. They delay no release, are never reported as slow, and are also called for
-    /// terms that have long ended, unless they fall more than 256 calls behind.
+    /// With `false`, the callbacks only notify. They delay no release, never fail [`Elector::health`], and are also called for
+    /// terms that have long ended, unless they fall more than 256 calls behind. One that outlasts the grace period is logged.
+    ///
+    /// Leader work still begins only after `on_promote`. If a callback of an earlier term holds it up for the grace period,
+    /// and for at least 5 s, this instance gives the term up. It contends again once its callbacks have caught up.
     ///
     /// Defaults to neither: a release waits for one [`safety_margin`](Self::safety_margin).
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {
@@ -498,6 +505,13 @@ impl Builder {
     #[cfg(feature = "runner")]
     pub(crate) fn ignore_late_work(mut self) -> Self {
         self.settings.ignores_late_work = true;
+        self
+    }
+
+    /// Sets a task runner's chores as the leader work.
+    #[cfg(feature = "runner")]
+    pub(crate) fn chores(mut self, work: impl Fn(Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
+        self.settings.add_work(WorkKind::Chores, Ok(Arc::new(move |_shard, leadership| work(leadership))));
         self
     }
 

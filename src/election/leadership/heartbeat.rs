@@ -1,7 +1,8 @@
 //! A job's signs of life in one term.
 //!
 //! With the `heartbeat` option, a term ends if its job is *watched* and gives no sign of life for `max_silence`. Leader
-//! work is always watched. Any other job is watched once it has called `alive()`, in this term or an earlier one.
+//! work is always watched, except for a task runner's chores. Any other job is watched once it has called `alive()`, in
+//! this term or an earlier one.
 //!
 //! `alive()` and `sleep()` count from every thread. A thread that paces the job and a bystander make the same calls, so we
 //! cannot tell them apart. What we know of the threads therefore decides only what is logged.
@@ -146,6 +147,16 @@ impl Heartbeat {
         self.is_watched = true;
         self.job_began();
         self.note_sign_from_job();
+    }
+
+    /// Notes that a task runner's chores begin. Spawned jobs are watched from now on, as beside any leader work. The chores
+    /// are not: their signs of life would hide the hang of such a job.
+    pub(super) fn chores_began(&mut self) {
+        if !self.is_watched {
+            self.is_watched = true;
+            self.is_done = self.jobs == 0;
+            self.progress();
+        }
     }
 
     /// Notes that the leader work has returned. For any jobs that it has spawned, that is a sign of life.

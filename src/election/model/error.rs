@@ -334,6 +334,33 @@ impl Error {
         Self::new(ErrorKind::Overrun, message)
     }
 
+    /// An `on_promote` that should only notify still runs after its term.
+    pub(crate) fn on_promote_outlasts_term(since_end: Duration) -> Self {
+        let message = format!(
+            "on_promote has not returned {since_end:.1?} after a term ended, and on_demote is called only then; \
+             if it runs a job, that may now run twice, and on_demote cannot stop it; \
+             run the job with lead() or Leadership::spawn"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
+    pub(crate) fn on_demote_holds_up_work(waited: Duration) -> Self {
+        let message = format!(
+            "on_demote of an earlier term has not returned, and the leader work has waited {waited:.1?} to begin; \
+             give that callback a timeout"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
+    /// A task runner's chores no longer wait for the callback of this name.
+    pub(crate) fn chores_go_ahead(callback: &str, waited: Duration) -> Self {
+        let message = format!(
+            "{callback} has not returned within {waited:.1?}, so the task runner's chores begin without it; \
+             run a long job with Leadership::spawn"
+        );
+        Self::new(ErrorKind::Overrun, message)
+    }
+
     /// `on_demote` still runs, and the job does not depend on it.
     pub(crate) fn on_demote_blocks(since: Duration) -> Self {
         let message = format!(

@@ -37,7 +37,9 @@ pub(crate) enum Command {
     WorkReturned { token: u64, failure: Option<Error>, noted: Option<Sender<()>> },
     /// The last callback of this term has returned.
     CallbacksReturned { token: u64 },
-    /// Report that the leader work is held up. The term goes on.
+    /// The leader work of this term has waited long for the callbacks.
+    WorkHeldUp { token: u64 },
+    /// Report that the leader work is delayed for another reason. The term goes on.
     ReportDelay(Error),
     /// Send this error as an event. The caller has logged and recorded it.
     SendErrorEvent(Error),

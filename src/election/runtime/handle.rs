@@ -47,8 +47,8 @@ impl ElectionHandle {
     }
 
     /// Logs a warning with the group's name.
-    pub(super) fn log(&self, error: &Error) {
-        log::warn!("group {:?}: {error}", self.group.name());
+    pub(super) fn log(&self, message: &impl Display) {
+        log::warn!("group {:?}: {message}", self.group.name());
     }
 
     /// Logs a warning that can recur in every term, or for every shard. Repetitions are only counted.

@@ -2,7 +2,7 @@
 
 use super::callbacks::Callbacks;
 use super::callbacks::reports::ReportCallbacks;
-use super::work::WorkFunction;
+use super::work::{WorkFunction, WorkKind};
 use crate::base::log;
 use crate::election::model::{Error, Group, Identity, Options};
 use crate::election::store::{LeaseStore, lease_prefix_of};
@@ -22,14 +22,6 @@ pub(crate) struct Settings {
     works: Vec<(WorkKind, Result<WorkFunction, Error>)>,
     /// The setter's name for each call of `lead`, `on_promote` and the like. A second call replaces the function.
     setters: Vec<&'static str>,
-}
-
-/// The ways to set leader work.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum WorkKind {
-    Lead,
-    Service,
-    Every,
 }
 
 impl Settings {
@@ -58,7 +50,7 @@ impl Settings {
         // Programs rely on a second `lead` replacing the first, so that gets a warning instead of an error.
         if kind == WorkKind::Lead {
             self.works.retain(|(earlier, _)| *earlier != kind);
-            self.note_setter(kind.setter());
+            self.note_setter("lead");
         }
         self.works.push((kind, work));
         // Sorted, so that a conflict gives the same error in whichever order the setters were called.
@@ -97,24 +89,13 @@ impl Settings {
     }
 }
 
-impl WorkKind {
-    /// The name of the builder's method.
-    fn setter(self) -> &'static str {
-        match self {
-            Self::Lead => "lead",
-            Self::Service => "service",
-            Self::Every => "every",
-        }
-    }
-}
-
 /// The error for a builder that was given two jobs. The arguments must be sorted: the choice of the remedy relies on
 /// `Every` coming last.
 fn conflict_error(first: WorkKind, second: WorkKind) -> Error {
     let conflict = if first == second {
-        format!("{}() is set more than once", first.setter())
+        format!("{} is set more than once", first.name())
     } else {
-        format!("{}() and {}() are both set", first.setter(), second.setter())
+        format!("{} and {} are both set", first.name(), second.name())
     };
     let remedy = match (first, second) {
         (_, WorkKind::Every) => "give each job an elector and a group of its own",

@@ -13,7 +13,6 @@ pub(super) mod threads;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use crossbeam_channel::{RecvError, Sender, bounded};
 
@@ -23,19 +22,39 @@ use super::thread::{ElectorId, ThreadRole};
 use crate::base::{Instant, message_of};
 use crate::election::leadership::{Leadership, OnPromoteWait};
 use crate::election::model::{Error, WorkResult};
-
-/// When to report that leader work waits for `on_promote`.
-const LONG_CALLBACK: Duration = Duration::from_secs(5);
+use crate::election::rules::held_up::HELD_UP_AFTER;
 
 /// What is given to `lead`. It gets the shard's name.
 pub(crate) type WorkFunction = Arc<dyn Fn(&str, Leadership) -> WorkResult + Send + Sync>;
+
+/// The ways to set leader work.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum WorkKind {
+    /// A task runner's own work. It does not depend on `on_promote`, and needs no heartbeat, since each call has a timeout.
+    Chores,
+    Lead,
+    Service,
+    Every,
+}
+
+impl WorkKind {
+    /// What messages call it.
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::Chores => "the task runner's chores",
+            Self::Lead => "lead()",
+            Self::Service => "service()",
+            Self::Every => "every()",
+        }
+    }
+}
 
 /// Runs the leader work of one election.
 pub(crate) struct LeaderWork {
     owner: ElectorId,
     commands: Commands,
     /// The work that the builder was given, if any. `Elector::run` brings its own.
-    work: Option<WorkFunction>,
+    work: Option<(WorkKind, WorkFunction)>,
     /// Whether there is an `on_promote` callback, which the work waits for.
     has_on_promote: bool,
     /// Whether any work can run or have run. If not, nobody waits for it.
@@ -56,13 +75,18 @@ impl LeaderWork {
     pub(crate) fn new(
         owner: ElectorId,
         commands: Commands,
-        work: Option<WorkFunction>,
+        work: Option<(WorkKind, WorkFunction)>,
         has_on_promote: bool,
         threads: WorkThreads,
     ) -> Self {
         let is_used = AtomicBool::new(work.is_some());
         let is_abandoned = AtomicBool::new(false);
         Self { owner, commands, work, has_on_promote, is_used, is_abandoned, threads }
+    }
+
+    /// The kind of the work that the builder was given, if any.
+    pub(crate) fn kind(&self) -> Option<WorkKind> {
+        self.work.as_ref().map(|(kind, _)| *kind)
     }
 
     /// Whether the builder was given leader work, or `Elector::run` was ever called.
@@ -88,7 +112,7 @@ impl LeaderWork {
     /// Fails if nobody would do the work: the thread cannot be spawned, or the program relies on `Elector::run` and that
     /// has ended.
     pub(super) fn start(&self, shard: &Arc<str>, leadership: Leadership) -> Result<WorkStart, Error> {
-        let Some(work) = self.work.clone() else {
+        let Some((kind, work)) = self.work.clone() else {
             if self.is_abandoned.load(Ordering::Acquire) {
                 return Err(Error::run_abandoned());
             }
@@ -102,12 +126,18 @@ impl LeaderWork {
             // Dropping `running` sends the driver the outcome. It is created on the new thread, because a failed spawn
             // would otherwise drop it on the driver, which could block on its own message queue.
             let mut running = RunningWork::new(commands.clone(), leadership.clone());
-            if has_on_promote && let Err(TermEndedFirst) = wait_for_on_promote(&commands, &leadership) {
+            if has_on_promote
+                && let Err(TermEndedFirst) = wait_for_on_promote(&commands, &leadership, Some(kind))
+            {
                 return;
             }
 
-            // From here on, the heartbeat watches the work for hangs.
-            leadership.work_began();
+            if kind == WorkKind::Chores {
+                leadership.chores_began();
+            } else {
+                // From here on, the heartbeat watches the work for hangs.
+                leadership.work_began();
+            }
             running.failure = leadership.failure_of(|leadership| work(&shard, leadership));
         })?;
         Ok(WorkStart::Spawned)
@@ -136,7 +166,7 @@ impl LeaderWork {
         // The driver now holds the release back until `running` is dropped.
         let mut running = RunningWork::new(self.commands.clone(), leadership.clone());
         if self.must_wait_for_on_promote()
-            && let Err(TermEndedFirst) = wait_for_on_promote(&self.commands, &leadership)
+            && let Err(TermEndedFirst) = wait_for_on_promote(&self.commands, &leadership, None)
         {
             return Ok(());
         }
@@ -179,16 +209,23 @@ impl LeaderWork {
 /// The term ended before `on_promote` returned.
 struct TermEndedFirst;
 
-/// Waits until `on_promote` has returned, or the term has ended. A long wait is reported once.
-fn wait_for_on_promote(commands: &Commands, leadership: &Leadership) -> Result<(), TermEndedFirst> {
-    let mut report_at = Instant::now() + LONG_CALLBACK;
+/// Waits until `on_promote` has returned, or the term has ended. Tells the driver once if that takes long, and a task
+/// runner's chores then stop waiting. `kind` is `None` for the work of `Elector::run`.
+fn wait_for_on_promote(
+    commands: &Commands,
+    leadership: &Leadership,
+    kind: Option<WorkKind>,
+) -> Result<(), TermEndedFirst> {
+    let mut report_at = Instant::now() + HELD_UP_AFTER;
     loop {
         match leadership.wait_for_on_promote(report_at) {
             OnPromoteWait::Returned => return Ok(()),
             OnPromoteWait::TermEnded => return Err(TermEndedFirst),
             OnPromoteWait::TimedOut => {
-                let error = Error::callback_blocks("the leader work begins", LONG_CALLBACK);
-                commands.send(Command::ReportDelay(error));
+                commands.send_surely(Command::WorkHeldUp { token: leadership.token() });
+                if kind == Some(WorkKind::Chores) {
+                    return Ok(());
+                }
                 report_at = Instant::NEVER;
             }
         }

@@ -299,7 +299,7 @@ fn configure_election(
 /// Starts the elector with the chores as its leader work, and gives them the identity that it has chosen.
 fn start_elector(election: election::Builder, chores: Chores) -> Result<Arc<Elector>, Error> {
     let identity = Arc::clone(&chores.identity);
-    let election = election.lead(move |leadership| {
+    let election = election.chores(move |leadership| {
         chores.run(&leadership);
         Ok(())
     });

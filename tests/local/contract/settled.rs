@@ -6,5 +6,7 @@ mod late_reader;
 mod panicking_clean_up;
 mod sleeping_thread;
 mod stuck_callback;
+mod stuck_notification;
+mod warm_up;
 
 use super::*;

@@ -1,6 +1,7 @@
 //! Elections and shards, through the library.
 
 mod callbacks;
+mod combinations;
 mod deadlines;
 mod every;
 mod failing_jobs;

@@ -4,6 +4,7 @@ mod clean_up;
 mod commands;
 mod faults;
 mod go;
+mod held_up;
 mod jobs;
 mod lease;
 mod lockouts;
@@ -130,6 +131,12 @@ enum Event {
     },
     /// The callbacks of a term return.
     CallbacksReturned {
+        who: usize,
+        life: u64,
+        token: u64,
+    },
+    /// The driver checks whether the work of this term still waits for a stuck notification.
+    WorkHeldUp {
         who: usize,
         life: u64,
         token: u64,
@@ -433,6 +440,11 @@ impl<C: Chance> World<'_, C> {
             Event::Timeout { who, life, op } => self.timeout(who, life, op),
             Event::Returned { who, life, token } => self.returned(who, life, token),
             Event::CallbacksReturned { who, life, token } => self.callbacks_returned(who, life, token),
+            Event::WorkHeldUp { who, life, token } => {
+                if self.lives(who, life) && !self.postpone(who, |_| Event::WorkHeldUp { who, life, token }) {
+                    self.yield_held_up_term(who, token);
+                }
+            }
             Event::ServiceStarted { who, life, token } => self.service_started(who, life, token),
             Event::JobConnects(job) => self.job_connects(job),
             Event::LeaseEnds { node } => self.expire_lease(node),

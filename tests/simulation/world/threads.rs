@@ -46,6 +46,7 @@ impl<C: Chance> World<'_, C> {
         it.life += 1;
         (it.machine, it.work, it.stopping, it.names_itself) = (None, None, None, false);
         it.callbacks = None;
+        it.has_stuck_notification = false;
         it.awaits_answer = false;
         it.duties = Duties::default();
         it.switches.clear();
@@ -303,6 +304,7 @@ impl<C: Chance> World<'_, C> {
             .holds(now, it.work.is_none(), || format!("instance {who} begins a term beside its old work"));
         if begins {
             it.work = Some(Work::new(token));
+            self.hold_up_work(who);
             self.strike_job(who);
             self.check_works(who);
         }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::rules::{CallbackRules, CallbackWait};
-use super::stuck::{CallProgress, RunningCall};
+use super::stuck::{CallProgress, Consequence, RunningCall};
 use crate::base::{Instant, locked, log};
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Leader, Reason};
@@ -26,7 +26,7 @@ pub(super) enum Call {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Callback {
+pub(crate) enum Callback {
     OnPromote,
     OnDemote,
 }
@@ -39,6 +39,15 @@ pub(crate) struct TermCall {
     /// The place of its promotion in the queue.
     pub(super) place: u64,
     pub(super) queued_at: Instant,
+    /// Whether leader work has waited long for this promotion.
+    has_held_up_work: bool,
+}
+
+impl TermCall {
+    /// Whether that work still waits. It does until the call returns or the term ends.
+    fn holds_up_work(&self) -> bool {
+        self.has_held_up_work && self.leadership.is_valid()
+    }
 }
 
 /// What [`CallQueue::demote`] has done.
@@ -64,6 +73,9 @@ struct PendingCalls {
     running: Option<RunningCall>,
     /// Whether the log has said that `on_promote` does not return.
     has_warned: bool,
+    /// Whether callbacks that only notify have cost a term. The instance then yields until no call is left. If it contended
+    /// sooner, the slow calls for the term that it gave up would cost it the next one.
+    is_catching_up: bool,
     is_closed: bool,
 }
 
@@ -96,6 +108,7 @@ impl CallQueue {
             leadership: leadership.clone(),
             place: pending.next_place(),
             queued_at: Instant::now(),
+            has_held_up_work: false,
         };
         self.push(pending, term.place, Call::Promote(term.clone(), guard));
         term
@@ -174,29 +187,40 @@ impl CallQueue {
         locked(&self.pending).calls.contains_key(&term.place)
     }
 
+    /// Notes that leader work has waited long for this term's `on_promote`, which is queued or running.
+    pub(crate) fn note_held_up_work(&self, term: &TermCall) {
+        let PendingCalls { calls, running, .. } = &mut *locked(&self.pending);
+        match (calls.get_mut(&term.place), running) {
+            (Some(Call::Promote(queued, _)), _) => queued.has_held_up_work = true,
+            (_, Some(running)) if running.term.place == term.place => running.term.has_held_up_work = true,
+            // It has just returned.
+            _ => {}
+        }
+    }
+
+    /// The callback that waiting leader work is behind. Between two calls, that is its own `on_promote`.
+    pub(crate) fn running_callback(&self) -> Callback {
+        locked(&self.pending).running.as_ref().map_or(Callback::OnPromote, |running| running.callback)
+    }
+
     /// Tells the driver whether the running callback is stuck, and whether to poll again.
     ///
     /// A slow call can be an error if it delays a term's clean-up or another shard's `on_promote`. Otherwise it is only
     /// logged. Each error is returned only once, in `report`, so the caller must pass it on.
     pub(crate) fn check_progress(&self) -> CallProgress {
-        let PendingCalls { calls, running, has_warned, .. } = &mut *locked(&self.pending);
-        let next_call = calls.values().find_map(Call::term);
-        let Some(running) = running else {
-            // A queued call is about to begin, and no message will say so if it gets stuck.
-            return CallProgress { needs_polling: next_call.is_some(), ..CallProgress::default() };
-        };
-
-        // An `on_demote` always holds up its own term's clean-up. An `on_promote` holds up only the next call, if any.
-        if let Some(held_up) = running.holds_up(next_call) {
-            return running.judge(held_up, &self.rules);
+        let mut pending = locked(&self.pending);
+        let mut progress = pending.judge_running_call(&self.rules);
+        if !self.rules.can_overrun() {
+            pending.update_catching_up(&self.rules);
+            progress.is_stuck = pending.is_catching_up;
         }
-
-        // The running call is an `on_promote` with no call behind it. If it is slow, that deserves one warning for the
-        // whole instance, after which the driver need not poll for it.
-        if !*has_warned {
-            *has_warned = running.log_if_slow(&self.rules);
+        if let Some(consequence) = pending.consequence(progress.is_stuck, &self.rules) {
+            progress.needs_polling = true;
+            if let Some(running) = &mut pending.running {
+                running.remind_if_due(consequence);
+            }
         }
-        CallProgress { needs_polling: !*has_warned, ..CallProgress::default() }
+        progress
     }
 
     /// Logs why the callbacks have not finished by the end of a stop: one is stuck, or shards still wait for `on_demote`.
@@ -273,6 +297,68 @@ impl CallQueue {
     }
 }
 
+/// What a slow call holds up.
+impl PendingCalls {
+    fn judge_running_call(&mut self, rules: &CallbackRules) -> CallProgress {
+        let PendingCalls { calls, running, has_warned, .. } = self;
+        let next_call = calls.values().find_map(Call::term);
+        let Some(running) = running else {
+            // A queued call is about to begin, and no message will say so if it gets stuck.
+            return CallProgress { needs_polling: next_call.is_some(), ..CallProgress::default() };
+        };
+
+        // An `on_demote` always holds up its own term's clean-up. An `on_promote` holds up only the next call, if any.
+        if let Some(held_up) = running.holds_up(next_call) {
+            return running.judge(held_up, rules);
+        }
+
+        // The running call is an `on_promote` with no call behind it. If it is slow, that deserves one warning for the
+        // whole instance, after which the driver need not poll for it.
+        if !*has_warned {
+            *has_warned = running.log_if_slow(rules);
+        }
+        CallProgress { needs_polling: !*has_warned, ..CallProgress::default() }
+    }
+
+    /// Begins to yield if leader work cannot start behind a call of an ended term, and stops once all calls have returned.
+    fn update_catching_up(&mut self, rules: &CallbackRules) {
+        let Some(running) = &self.running else {
+            self.is_catching_up &= self.calls.values().any(|call| call.term().is_some());
+            return;
+        };
+        if !self.is_catching_up
+            && running.is_long()
+            && let Some(next) = self.next_promotion()
+            && next.holds_up_work()
+            && running.costs_term(next, rules)
+        {
+            running.log(Consequence::Yields);
+            self.is_catching_up = true;
+        }
+    }
+
+    /// What the running call keeps this instance from doing, if the log must keep saying so.
+    fn consequence(&self, is_stuck: bool, rules: &CallbackRules) -> Option<Consequence> {
+        if is_stuck {
+            return Some(Consequence::Yields);
+        }
+        let running = self.running.as_ref()?;
+        if running.term.holds_up_work() {
+            return Some(Consequence::OwnWorkWaits);
+        }
+        let delays_promotion = rules.has_on_promote && running.is_long() && self.next_promotion().is_some();
+        delays_promotion.then_some(Consequence::PromotionWaits)
+    }
+
+    /// The first queued promotion whose term still lasts.
+    fn next_promotion(&self) -> Option<&TermCall> {
+        self.calls.values().find_map(|call| match call {
+            Call::Promote(term, _) if term.leadership.is_valid() => Some(term),
+            _ => None,
+        })
+    }
+}
+
 impl PendingCalls {
     /// The place at the end of the queue. The one after it stays free for a matching demotion.
     fn next_place(&mut self) -> u64 {
@@ -320,7 +406,7 @@ impl Call {
 }
 
 impl Callback {
-    pub(super) fn name(self) -> &'static str {
+    pub(crate) fn name(self) -> &'static str {
         match self {
             Self::OnPromote => "on_promote",
             Self::OnDemote => "on_demote",

@@ -2,14 +2,15 @@
 //!
 //! | what has waited for longer than the grace period | verdict |
 //! |---|---|
-//! | a clean-up, if callbacks are awaited or there is an `on_promote` | an overrun: it is reported, `health()` fails, and the instance yields |
+//! | a clean-up, if callbacks are awaited or `on_promote` may start the job | an overrun: it is reported, `health()` fails, and the instance yields |
 //! | any other clean-up | logged |
+//! | a later term's leader work, if callbacks only notify | the instance yields, and stays healthy |
 //! | the start of another shard | reported; the instance yields only once a heartbeat has passed, too |
 //! | nothing | logged, once for the instance |
 //!
 //! One thread makes all calls, so a call that does not return holds up every later one. A *clean-up* here is an ended
 //! term's `on_demote`. *Reported* means logged and passed to `on_error`. An instance that *yields* stops contending, and
-//! gives up the terms whose job has not started.
+//! gives up the terms whose job has not started. While it yields or a job waits, the log repeats why.
 
 use std::mem;
 use std::sync::Arc;
@@ -17,9 +18,14 @@ use std::time::Duration;
 
 use super::queue::{Callback, TermCall};
 use super::rules::CallbackRules;
-use crate::base::Instant;
+use crate::base::{Backoff, Instant};
 use crate::election::model::Error;
+use crate::election::rules::held_up::{HELD_UP_AFTER, gives_up_at};
 use crate::election::runtime::handle::ElectionHandle;
+
+/// The pauses between the repeated warnings about one call. They double from the first to the longest.
+const FIRST_PAUSE: Duration = Duration::from_secs(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(60);
 
 /// How the callbacks keep up.
 #[derive(Default)]
@@ -41,6 +47,16 @@ pub(super) enum HeldUp {
     },
 }
 
+/// Why the log keeps warning of a call.
+#[derive(Clone, Copy)]
+pub(super) enum Consequence {
+    Yields,
+    /// The call is an `on_promote`, and the leader work of its term waits for it.
+    OwnWorkWaits,
+    /// The `on_promote` of another term waits, and that term still lasts.
+    PromotionWaits,
+}
+
 #[derive(Clone, Copy)]
 pub(super) struct EndedTerm {
     pub(super) token: u64,
@@ -57,17 +73,63 @@ impl EndedTerm {
 /// The call of `on_promote` or `on_demote` that is in progress.
 pub(super) struct RunningCall {
     pub(super) term: TermCall,
-    callback: Callback,
+    pub(super) callback: Callback,
     since: Instant,
     /// The term whose clean-up it has held up for too long.
     pub(super) overrun: Option<EndedTerm>,
     /// Whether it was reported as slow without being an overrun.
     is_reported: bool,
+    /// When the next repeated warning is due.
+    remind_at: Instant,
+    pauses: Backoff,
 }
 
 impl RunningCall {
     pub(super) fn begin(term: &TermCall, callback: Callback) -> Self {
-        Self { term: term.clone(), callback, since: Instant::now(), overrun: None, is_reported: false }
+        let since = Instant::now();
+        let mut pauses = Backoff::doubling(FIRST_PAUSE, LONGEST_PAUSE);
+        let remind_at = since + pauses.next();
+        Self { term: term.clone(), callback, since, overrun: None, is_reported: false, remind_at, pauses }
+    }
+
+    /// Whether it has run long enough to hold a job up. Until then, the driver need not search the queue for one.
+    pub(super) fn is_long(&self) -> bool {
+        self.since.elapsed() >= HELD_UP_AFTER
+    }
+
+    /// Whether this call belongs to an ended term, and has held up the work of the `waiting` term for too long.
+    pub(super) fn costs_term(&self, waiting: &TermCall, rules: &CallbackRules) -> bool {
+        let waiting_since = self.since.max(waiting.queued_at);
+        !self.term.leadership.is_valid() && Instant::now() >= gives_up_at(waiting_since, &rules.timing)
+    }
+
+    /// Warns of this call again, unless the last warning is recent.
+    pub(super) fn remind_if_due(&mut self, consequence: Consequence) {
+        let now = Instant::now();
+        if now >= self.remind_at {
+            self.remind_at = now + self.pauses.next();
+            self.log(consequence);
+        }
+    }
+
+    /// Warns that this call still runs, with what follows from that and the remedy.
+    pub(super) fn log(&self, consequence: Consequence) {
+        let rest = match consequence {
+            Consequence::Yields => {
+                "this instance leaves the job to others until it returns; restart this process if it hangs"
+            }
+            Consequence::OwnWorkWaits => {
+                "nobody does the job until it returns; \
+                 set heartbeat and call alive() in on_promote, so that another instance takes over if it hangs"
+            }
+            Consequence::PromotionWaits => {
+                "a later on_promote waits for it, as does any job that begins there or after it; \
+                 restart this process if it hangs"
+            }
+        };
+        let callback = self.callback.name();
+        let took = self.since.elapsed();
+        self.term.election.log(&format_args!("{callback} is still running after {took:.0?}, and {rest}"));
     }
 
     /// What is waiting for this call to return, if anything. `next` is the first call in the queue.
@@ -127,7 +189,10 @@ impl RunningCall {
         let waited = self.excessive_wait(term.ended_at, rules)?;
         if !rules.can_overrun() {
             if self.claim_report() {
-                self.term.election.log(&Error::on_demote_blocks(waited));
+                self.term.election.log(&match self.callback {
+                    Callback::OnPromote => Error::on_promote_outlasts_term(waited),
+                    Callback::OnDemote => Error::on_demote_blocks(waited),
+                });
             }
             return None;
         }

@@ -27,6 +27,7 @@ use crate::election::runtime::callbacks::rules::CallbackWait;
 use crate::election::runtime::commands::ElectionId;
 use crate::election::runtime::handle::ElectionHandle;
 use crate::election::runtime::warnings::Topic;
+use crate::election::runtime::work::WorkKind;
 use crate::election::runtime::work::clean_up::{CleanUp, Cleaner, LeaseEnd};
 use crate::election::store::CallError;
 
@@ -238,13 +239,22 @@ impl Election {
         let Some(max_silence) = self.timing.max_silence else { return now };
         // `alive_at()` is `None` if no sign of life is expected, and in the future while the job sleeps or has yet to
         // start. Both count as alive now, so that the machine checks again later.
-        let alive_at = self.shared.alive_at().unwrap_or(now).min(now);
+        let last_sign = self.shared.alive_at();
+        let alive_at = last_sign.unwrap_or(now).min(now);
 
-        let has_leader_work = self.handle.leader_work.is_used();
+        // Unlike other leader work, chores alone give the heartbeat nothing to watch.
+        let has_only_chores = self.has_chores() && last_sign.is_none();
+        let has_leader_work = self.handle.leader_work.is_used() && !has_only_chores;
         if let Some(warning) = self.shared.take_heartbeat_warning(max_silence, has_leader_work) {
-            log::warn!("group {:?}: {}", self.group().name(), warning.message(max_silence));
+            let hint = if has_only_chores { "; the task runner's own chores need no heartbeat" } else { "" };
+            log::warn!("group {:?}: {}{hint}", self.group().name(), warning.message(max_silence));
         }
         alive_at
+    }
+
+    /// Whether the leader work is a task runner's chores.
+    fn has_chores(&self) -> bool {
+        self.handle.leader_work.kind() == Some(WorkKind::Chores)
     }
 
     /// Whether callbacks have yet to return that may delay the release by the safety margin. Awaited callbacks hold a

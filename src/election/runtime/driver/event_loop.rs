@@ -19,7 +19,6 @@ use crate::base::{Instant, log};
 use crate::election::model::Answer;
 use crate::election::rules::machine::Input;
 use crate::election::runtime::callbacks::queue::CallQueue;
-use crate::election::runtime::callbacks::rules::CallbackWait;
 use crate::election::runtime::commands::{Command, ElectionId};
 use crate::election::store::ListenerEvent;
 use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome};
@@ -388,11 +387,6 @@ impl EventLoop {
     /// Reports a callback that is stuck, and keeps all elections from contending until it returns.
     fn check_callbacks(&mut self) {
         let Some(calls) = &self.calls else { return };
-        if calls.rules.wait == CallbackWait::Never {
-            // Callbacks that only notify have no effect on the election.
-            return;
-        }
-
         let progress = calls.check_progress();
         self.has_pending_calls = progress.needs_polling;
         if let Some((handle, error)) = progress.report {

@@ -15,7 +15,9 @@ use super::Election;
 use crate::base::Instant;
 use crate::election::leadership::{Event, IfEnded};
 use crate::election::model::{Answer, Error, ErrorKind, Operation, RenewErrorPolicy};
+use crate::election::rules::held_up::HELD_UP_AFTER;
 use crate::election::rules::machine::Input;
+use crate::election::runtime::callbacks::queue::Callback;
 use crate::election::runtime::commands::Command;
 use crate::election::runtime::warnings::Topic;
 use crate::election::runtime::work::clean_up::LeaseEnd;
@@ -42,6 +44,10 @@ impl Election {
                 if let Some(sender) = subscriber.into_sender() {
                     self.events.subscribe(sender);
                 }
+                None
+            }
+            Command::WorkHeldUp { token } => {
+                self.report_held_up_work(token);
                 None
             }
             Command::ReportDelay(error) => {
@@ -177,6 +183,26 @@ impl Election {
         }
         self.pending_callbacks = None;
         Some(Input::Tick)
+    }
+
+    /// Reports which callback the leader work has been waiting for. Unless the work now begins anyway, the callbacks' queue
+    /// watches the rest of the wait.
+    fn report_held_up_work(&mut self, token: u64) {
+        let (Some(calls), Some(term)) = (&self.calls, &self.pending_callbacks) else { return };
+        if term.leadership.token() != token {
+            return;
+        }
+
+        let error = if self.has_chores() {
+            Error::chores_go_ahead(calls.running_callback().name(), HELD_UP_AFTER)
+        } else {
+            calls.note_held_up_work(term);
+            match calls.running_callback() {
+                Callback::OnPromote => Error::callback_blocks("the leader work begins", HELD_UP_AFTER),
+                Callback::OnDemote => Error::on_demote_holds_up_work(HELD_UP_AFTER),
+            }
+        };
+        self.report_delay(Topic::WorkHeldUp, error);
     }
 
     /// Gives up a term whose job still waits in the callbacks' queue, so that another instance can run the job. The

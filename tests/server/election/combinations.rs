@@ -1,0 +1,154 @@
+//! Every way to run a job, crossed with the options of the election and with callbacks that hang or panic.
+//!
+//! Each case has a group of its own, and all run at once. Only the task runner uses the server.
+
+mod program;
+
+use std::thread;
+use std::time::Duration;
+
+use harness::warnings::warnings;
+use harness::{CAP, Server, eventually, in_own_process, wait_until};
+
+use self::program::{HEARTBEAT, Instance, Program};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Way {
+    Lead,
+    Run,
+    Every,
+    Service,
+    Spawn,
+    /// `on_promote` starts a thread, and `on_demote` joins it.
+    Callbacks,
+    Channels,
+    Guard,
+    Shards,
+    Runner,
+}
+
+const WAYS: [Way; 10] = {
+    use Way::*;
+    [Lead, Run, Every, Service, Spawn, Callbacks, Channels, Guard, Shards, Runner]
+};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Setting {
+    Defaults,
+    Heartbeat,
+    /// `wait_for_callbacks(true)`.
+    Awaited,
+    /// `wait_for_callbacks(false)`.
+    Notifying,
+    Strict,
+    /// A heartbeat, awaited callbacks, and every option that is not listed here.
+    Rest,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    None,
+    PromotePanics,
+    PromoteHangs,
+    DemotePanics,
+    DemoteHangs,
+}
+
+/// An instance that leads without doing the job, and what the log must say of its group.
+struct IdleLeader {
+    instance: Instance,
+    group: String,
+    warning: &'static str,
+}
+
+/// Checks each way with each of these rows.
+fn cross(rows: &[(Setting, Fault)]) -> Vec<IdleLeader> {
+    let server = Server::start();
+    thread::scope(|scope| {
+        let mut cases = Vec::new();
+        for &(setting, fault) in rows {
+            for way in WAYS {
+                let program = Program::new(way, setting, fault, &server.url());
+                let thread = thread::Builder::new().name(program.group.clone());
+                cases.push(thread.spawn_scoped(scope, move || check(&program, fault)).expect("a thread"));
+            }
+        }
+        cases.into_iter().filter_map(|case| case.join().expect("the case passes")).collect()
+    })
+}
+
+fn check(program: &Program, fault: Fault) -> Option<IdleLeader> {
+    let first = program.start(fault);
+    let term = first.promotions.recv_timeout(CAP).expect("it leads");
+    if matches!(fault, Fault::DemotePanics | Fault::DemoteHangs) {
+        program.wait_for_steps();
+        term.step_down();
+        // The worst case: it wins again, unless the fault keeps it out.
+        wait_until(|| first.is_leader() || !first.is_healthy());
+    }
+    if let Some(warning) = warning_in_place_of_the_job(program, fault) {
+        return Some(IdleLeader { instance: first, group: program.group.clone(), warning });
+    }
+
+    first.wait_until_ready();
+    let _standby = program.start(Fault::None);
+    if fault == Fault::None {
+        thread::sleep(HEARTBEAT + Duration::from_millis(200));
+    }
+    program.wait_for_steps();
+
+    if matches!(fault, Fault::None | Fault::PromoteHangs) {
+        assert!(first.is_healthy() && term.is_valid(), "it keeps its term");
+    }
+    if program.setting == Setting::Notifying {
+        assert!(first.is_healthy(), "a notification fails no health check");
+    }
+    None
+}
+
+/// The cases in which nobody does the job, because a healthy program makes the same calls.
+fn warning_in_place_of_the_job(program: &Program, fault: Fault) -> Option<&'static str> {
+    match (fault, program.way) {
+        // It may be a warm-up. This is the text of the repeated warning.
+        (Fault::PromoteHangs, Way::Lead | Way::Run | Way::Every | Way::Service | Way::Shards) => {
+            Some("nobody does the job until it returns; set heartbeat and call alive()")
+        }
+        // It may be the job itself.
+        (Fault::PromoteHangs, Way::Spawn | Way::Callbacks) => Some("on_promote has not returned"),
+        // The program has said that `on_promote` starts no job.
+        (Fault::DemoteHangs, Way::Spawn | Way::Callbacks) if program.setting == Setting::Notifying => {
+            Some("on_demote is still running")
+        }
+        _ => None,
+    }
+}
+
+/// Strict mode is not among these, since its first term begins only after a ttl.
+const QUICK_SETTINGS: [Setting; 5] =
+    [Setting::Defaults, Setting::Heartbeat, Setting::Awaited, Setting::Notifying, Setting::Rest];
+
+#[test]
+fn a_healthy_program_keeps_its_term_and_does_its_job() {
+    cross(&QUICK_SETTINGS.map(|setting| (setting, Fault::None)));
+}
+
+#[test]
+#[ignore = "slow"]
+fn after_a_callback_hangs_or_panics_somebody_does_the_job_or_the_log_says_why_not() {
+    in_own_process(|| {
+        let logged = warnings();
+        let mut rows = vec![(Setting::Strict, Fault::None)];
+        for fault in [Fault::PromotePanics, Fault::PromoteHangs, Fault::DemotePanics, Fault::DemoteHangs] {
+            rows.extend(QUICK_SETTINGS.map(|setting| (setting, fault)));
+            rows.push((Setting::Strict, fault));
+        }
+
+        for IdleLeader { instance, group, warning } in cross(&rows) {
+            eventually(CAP, || {
+                let lines = logged.with(&group);
+                if lines.iter().any(|line| line.contains(warning)) { Ok(()) } else { Err((&group, lines)) }
+            });
+            assert!(instance.is_leader() && instance.is_healthy(), "{group}");
+        }
+    });
+}
