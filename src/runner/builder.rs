@@ -382,7 +382,7 @@ impl Builder {
         self
     }
 
-    /// Calls this for each error, including those of tasks and of the election. It is called on a thread for callbacks,
+    /// Calls this for each error, including those of tasks and of the election. It is called on a thread of its own,
     /// so a slow callback delays nothing else. But if more than 256 errors wait for it, new ones are dropped and
     /// [counted](super::Activity::missed).
     ///

@@ -13,6 +13,7 @@
 //! | `tr-snapshot` | In a `Monitor`: reads some of the groups | with the snapshot |
 //! | `tr-stop` | Stops the elector | with the elector |
 //! | `tr-closures`, `tr-policy`, `tr-events` | Call `unique_by` for the leader, the capacity policy, and the other callbacks | after the last call |
+//! | `tr-measured` | Calls `on_measured` and `on_long_queue`, if there is also an `on_error` | after the last call |
 //!
 //! A panic in one of the runner's own threads is reported as a `System` error, and the other threads continue. Without
 //! `tr-settle`, `tr-heartbeat` or `tr-keeper`, the instance starts no more tasks.

@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use crossbeam_channel::Receiver;
-
 use crate::base::defer_on_this_thread;
 use crate::runner::error::Error;
-use crate::runner::shared::callbacks::{CallbackEvent, EventCallbacks};
+use crate::runner::shared::callbacks::EventThread;
 use crate::runner::store::{BoundedConnection, Subscriber};
 use crate::runner::task_runner::TaskRunner;
 use crate::runner::threads::{StopSignal, Threads};
@@ -18,8 +16,7 @@ use crate::runner::worker::upkeep;
 
 /// What the threads that run the user's callbacks and closures own.
 pub(super) struct CallbackThreads {
-    pub(super) callbacks: EventCallbacks,
-    pub(super) events: Receiver<CallbackEvent>,
+    pub(super) event_threads: Vec<EventThread>,
     pub(super) closures: ClosureBodies,
 }
 
@@ -57,8 +54,10 @@ fn spawn_callbacks(
     threads: &Threads,
     callback_threads: CallbackThreads,
 ) -> Result<(), Error> {
-    let CallbackThreads { callbacks, events, closures } = callback_threads;
-    threads.spawn("tr-events", move || callbacks.run(&events))?;
+    let CallbackThreads { event_threads, closures } = callback_threads;
+    for EventThread { name, callbacks, events } in event_threads {
+        threads.spawn(name, move || callbacks.run(&events))?;
+    }
 
     let run_keys = closures.keys;
     let exiting = Arc::clone(&instance.exiting);

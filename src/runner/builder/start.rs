@@ -138,11 +138,12 @@ impl Builder {
             shared.leader_parts(self.policy, &self.callbacks, &workload.schedules);
 
         let election = configure_election(redis, self.group, &shared.settings, self.election)?;
+        let event_threads = self.callbacks.into_threads(&shared.callbacks, events);
         let elector = start_elector(election, chores)?;
 
         // If anything fails from here on, dropping the task runner ends what has started.
         let runner = TaskRunner::new(shared.into_instance(workload, elector, &client), client);
-        let callback_threads = CallbackThreads { callbacks: self.callbacks, events, closures };
+        let callback_threads = CallbackThreads { event_threads, closures };
         spawn_threads(&runner, callback_threads, settlers)?;
         Ok(runner)
     }

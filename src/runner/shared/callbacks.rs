@@ -1,4 +1,4 @@
-//! The thread that calls the user's callbacks, so that a slow one never delays the task runner.
+//! The threads that call the user's callbacks, so that a slow one never delays the task runner.
 
 use std::mem;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -33,7 +33,31 @@ pub(crate) enum CallbackEvent {
     Measured(Measurement),
 }
 
+/// Some of the callbacks, and the events for them.
+pub(crate) struct EventThread {
+    pub(crate) name: &'static str,
+    pub(crate) callbacks: EventCallbacks,
+    pub(crate) events: Receiver<CallbackEvent>,
+}
+
 impl EventCallbacks {
+    /// Divides the callbacks among threads. Beside an `on_error`, measurements get their own thread and channel, so that
+    /// errors neither delay nor displace them. `events` is the receiver that `queue` was created with.
+    pub(crate) fn into_threads(
+        mut self,
+        queue: &CallbackQueue,
+        events: Receiver<CallbackEvent>,
+    ) -> Vec<EventThread> {
+        let mut threads = Vec::new();
+        if self.error.is_some() && (self.long_queue.is_some() || self.measured.is_some()) {
+            let callbacks =
+                Self { error: None, long_queue: self.long_queue.take(), measured: self.measured.take() };
+            threads.push(EventThread { name: "tr-measured", callbacks, events: queue.divert_measurements() });
+        }
+        threads.push(EventThread { name: "tr-events", callbacks: self, events });
+        threads
+    }
+
     /// Calls the callbacks until the queue is closed and empty.
     pub(crate) fn run(mut self, events: &Receiver<CallbackEvent>) {
         let mut panics = WarningLimit::new(WARNING_PAUSE);
@@ -58,10 +82,15 @@ impl EventCallbacks {
 /// The queue of events for the callbacks. Clones share it.
 #[derive(Clone)]
 pub(crate) struct CallbackQueue {
-    /// `None` once the queue is closed, which ends the callbacks' thread.
-    sender: Arc<Mutex<Option<Sender<CallbackEvent>>>>,
+    /// `None` once the queue is closed, which ends the callbacks' threads.
+    senders: Arc<Mutex<Option<CallbackSenders>>>,
     dropped: Arc<AtomicU64>,
     warnings: Arc<Mutex<WarningLimit<WarningKey>>>,
+}
+
+struct CallbackSenders {
+    errors: Sender<CallbackEvent>,
+    measurements: Sender<CallbackEvent>,
 }
 
 /// The errors of each task are limited by themselves, so that a task that fails often hides no other.
@@ -74,7 +103,17 @@ impl CallbackQueue {
     pub(crate) fn new() -> (Self, Receiver<CallbackEvent>) {
         let (sender, receiver) = bounded(MAX_WAITING);
         let warnings = Arc::new(Mutex::new(WarningLimit::new(WARNING_PAUSE)));
-        (Self { sender: Arc::new(Mutex::new(Some(sender))), dropped: Arc::default(), warnings }, receiver)
+        let senders = CallbackSenders { errors: sender.clone(), measurements: sender };
+        (Self { senders: Arc::new(Mutex::new(Some(senders))), dropped: Arc::default(), warnings }, receiver)
+    }
+
+    /// Sends all further measurements to a new channel.
+    fn divert_measurements(&self) -> Receiver<CallbackEvent> {
+        let (sender, receiver) = bounded(MAX_WAITING);
+        if let Some(senders) = &mut *locked(&self.senders) {
+            senders.measurements = sender;
+        }
+        receiver
     }
 
     /// Logs an error, and reports it to the callback for errors, without waiting.
@@ -99,14 +138,19 @@ impl CallbackQueue {
 
     /// Adds an event, without waiting.
     pub(crate) fn send(&self, event: CallbackEvent) {
-        if let Some(Err(TrySendError::Full(_))) = locked(&self.sender).as_ref().map(|to| to.try_send(event)) {
+        let Some(senders) = &*locked(&self.senders) else { return };
+        let sender = match event {
+            CallbackEvent::Error(_) => &senders.errors,
+            CallbackEvent::LongQueue(_) | CallbackEvent::Measured(_) => &senders.measurements,
+        };
+        if let Err(TrySendError::Full(_)) = sender.try_send(event) {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Takes no more events. The callbacks still get those that wait.
     pub(crate) fn close(&self) {
-        locked(&self.sender).take();
+        locked(&self.senders).take();
     }
 
     /// How many events were dropped because the callbacks were slow.

@@ -2,6 +2,7 @@
 
 mod acl;
 mod bulk;
+mod callbacks;
 mod cancel;
 mod cancel_order;
 mod capacity;
