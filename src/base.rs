@@ -14,6 +14,7 @@ mod metrics;
 pub(crate) mod os;
 mod outage;
 mod panics;
+mod setters;
 #[cfg(feature = "runner")]
 pub(crate) mod text;
 mod thread;
@@ -33,6 +34,7 @@ pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;
 pub(crate) use panics::{caught, locked, message_of};
+pub(crate) use setters::{SetterCalls, set_twice};
 pub(crate) use thread::JoinableThread;
 #[cfg(feature = "runner")]
 pub(crate) use time::micros;

@@ -9,7 +9,7 @@ mod neighbours;
 mod observer;
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, TryLockError};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded};
@@ -90,6 +90,8 @@ pub struct Elector {
     /// Lists the leader work, for the warning about different jobs in one group. `None` without leader work, and after a
     /// stop.
     listing: Mutex<Option<JobListing>>,
+    /// Locked during a call of `run`, only so that a second call can warn.
+    in_run: Mutex<()>,
 }
 
 impl Elector {
@@ -278,11 +280,19 @@ impl Elector {
     ///
     /// Returns `Ok(())` if the elector was stopped cleanly, else the error that [`stop`](Self::stop) returned.
     ///
-    /// - [`Permanent`](ErrorKind::Permanent) if other leader work runs already.
+    /// - [`Permanent`](ErrorKind::Permanent) if other leader work runs already. That shows only in a term, so `run` also
+    ///   logs a warning at once if the elector has other work.
     /// - [`Overrun`](ErrorKind::Overrun) and [`Crashed`](ErrorKind::Crashed) as from
     ///   [`wait_for_leadership`](Self::wait_for_leadership). As after a panic, terms then fail until `run` is called again.
     pub fn run(&self, mut work: impl FnMut(Leadership) -> WorkResult) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
+        let in_run = self.in_run.try_lock();
+        if let Some(kind) = self.election.leader_work.kind() {
+            self.election.log_run_beside(kind.name());
+        } else if matches!(in_run, Err(TryLockError::WouldBlock)) {
+            self.election.log_run_beside("another call of run()");
+        }
+
         loop {
             // From now on, a stop allows a grace period for this work. This also undoes an earlier `abandon`.
             self.election.leader_work.set_used();

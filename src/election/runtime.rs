@@ -106,7 +106,7 @@ pub(crate) struct Started {
 
 impl Runtime {
     /// Checks the settings, and starts the threads of the driver and the callbacks. No election runs until `add`.
-    pub(crate) fn start(mut settings: Settings) -> Result<Started, Error> {
+    pub(crate) fn start(settings: Settings) -> Result<Started, Error> {
         let work = settings.work_kind().zip(settings.work()?);
         settings.log_replaced_functions();
         let timing = settings.options.check()?;

@@ -21,12 +21,14 @@ use super::model::{AnyTask, FailedTask, FailedTaskCallback, Load, Measurement, R
 use super::settings::{Queue, Settings};
 use super::shared::callbacks::EventCallbacks;
 use super::worker::running::handler::Handler;
+use crate::base::SetterCalls;
 use crate::election::{self, RedisStore};
 use crate::schedule::Schedule;
 
 /// Configures a [`TaskRunner`](super::TaskRunner); see [`TaskRunner::builder`](super::TaskRunner::builder).
 ///
-/// The setters accept any value, and [`start`](Builder::start) checks them.
+/// The setters accept any value, and [`start`](Builder::start) checks them. A second callback or closure replaces the
+/// first, with a warning. Only tasks, [`middleware`](Self::middleware) and [`on_dispatch`](Self::on_dispatch) add up.
 #[must_use = "a builder does nothing before start()"]
 pub struct Builder {
     store: Result<RedisStore, election::Error>,
@@ -37,12 +39,13 @@ pub struct Builder {
     dispatch_hooks: DispatchHooks,
     /// Tasks that are dispatched here and run elsewhere.
     declared: Vec<AnyTask>,
-    /// The periodic tasks, with their names and payloads.
-    periodic: Vec<(String, Result<Box<RawValue>, Error>, Schedule)>,
+    /// The periodic tasks, with their payloads.
+    periodic: Vec<(AnyTask, Result<Box<RawValue>, Error>, Schedule)>,
     failed_task_callback: Option<Box<FailedTaskCallback>>,
     callbacks: EventCallbacks,
     policy: Option<Box<CapacityPolicy>>,
     election: Option<Box<ElectionOptions>>,
+    setters: SetterCalls,
 }
 
 type ElectionOptions = dyn FnOnce(election::Builder) -> election::Builder;
@@ -62,6 +65,7 @@ impl Builder {
             callbacks: EventCallbacks::default(),
             policy: None,
             election: None,
+            setters: SetterCalls::default(),
         }
     }
 
@@ -196,8 +200,8 @@ impl Builder {
         payload: &(impl Serialize + ?Sized),
         schedule: Schedule,
     ) -> Self {
-        let task = task.into().name().to_string();
-        let payload = to_json(&task, payload);
+        let task = task.into();
+        let payload = to_json(task.name(), payload);
         self.periodic.push((task, payload, schedule));
         self
     }
@@ -323,6 +327,7 @@ impl Builder {
     where
         E: Into<Box<dyn StdError + Send + Sync>>,
     {
+        self.setters.note("on_failed_task");
         self.failed_task_callback = Some(Box::new(move |failed| callback(failed).map_err(Into::into)));
         self
     }
@@ -343,6 +348,7 @@ impl Builder {
     ///
     /// Defaults to no callback.
     pub fn on_dead_letter(mut self, callback: impl Fn(&FailedTask<'_>) + Send + Sync + 'static) -> Self {
+        self.setters.note("on_dead_letter");
         self.hooks.dead_letter = Some(Box::new(callback));
         self
     }
@@ -368,6 +374,7 @@ impl Builder {
         threshold: Duration,
         callback: impl FnMut(&Measurement) + Send + 'static,
     ) -> Self {
+        self.setters.note("on_long_queue");
         self.settings.long_queue = Some(threshold);
         self.callbacks.long_queue = Some(Box::new(callback));
         self
@@ -378,6 +385,7 @@ impl Builder {
     ///
     /// Defaults to no callback.
     pub fn on_measured(mut self, callback: impl FnMut(&Measurement) + Send + 'static) -> Self {
+        self.setters.note("on_measured");
         self.callbacks.measured = Some(Box::new(callback));
         self
     }
@@ -388,6 +396,7 @@ impl Builder {
     ///
     /// Defaults to no callback.
     pub fn on_error(mut self, callback: impl FnMut(&Error) + Send + 'static) -> Self {
+        self.setters.note("on_error");
         self.callbacks.error = Some(Box::new(callback));
         self
     }
@@ -411,6 +420,7 @@ impl Builder {
     ///
     /// Defaults to no policy.
     pub fn capacity(mut self, policy: impl Fn(&Load) -> u32 + Send + Sync + 'static) -> Self {
+        self.setters.note("capacity");
         self.policy = Some(Box::new(policy));
         self
     }
@@ -442,6 +452,7 @@ impl Builder {
         mut self,
         options: impl FnOnce(election::Builder) -> election::Builder + 'static,
     ) -> Self {
+        self.setters.note("election");
         self.election = Some(Box::new(options));
         self
     }

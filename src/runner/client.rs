@@ -26,6 +26,7 @@ mod test_context;
 mod test_queue;
 mod test_registration;
 mod testing;
+mod unused_options;
 mod workflow;
 
 pub use context::Context;

@@ -32,3 +32,4 @@ mod takeover;
 mod tasks_without_redis;
 mod texts;
 mod typed_input;
+mod unused_settings;

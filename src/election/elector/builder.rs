@@ -20,7 +20,7 @@ use crate::election::store::LeaseStore;
 /// Every duration is accepted here. [`start`](Builder::start) checks them all.
 #[must_use = "a builder does nothing before start()"]
 pub struct Builder {
-    settings: Settings,
+    pub(super) settings: Settings,
     /// What the group is used for, which monitoring tools show.
     kind: GroupKind,
     priority: i64,
@@ -478,7 +478,8 @@ impl Builder {
         self
     }
 
-    pub(crate) fn with_retry_backoff(self, backoff: RetryBackoff) -> Self {
+    pub(crate) fn with_retry_backoff(mut self, backoff: RetryBackoff) -> Self {
+        self.settings.note_setter("retry_backoff");
         Self { retry_backoff: Some(backoff), ..self }
     }
 
@@ -570,7 +571,14 @@ impl Builder {
             events,
             on_activity: None,
         });
-        Ok(Elector { stopper, runtime, election, receivers, listing: Mutex::new(listing) })
+        Ok(Elector {
+            stopper,
+            runtime,
+            election,
+            receivers,
+            listing: Mutex::new(listing),
+            in_run: Mutex::default(),
+        })
     }
 }
 

@@ -48,11 +48,13 @@ pub struct Observer(Elector);
 
 impl Builder {
     /// Starts an [`Observer`] instead of an elector. It never leads, so only `on_new_leader` and `on_error` are called.
+    /// Any other callback or leader work gets a warning.
     ///
     /// # Errors
     ///
     /// As [`start`](Self::start).
     pub fn observe(self) -> Result<Observer, Error> {
+        self.settings.log_functions_of_observer();
         self.candidate(false).start().map(Observer)
     }
 }

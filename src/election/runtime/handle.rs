@@ -56,6 +56,15 @@ impl ElectionHandle {
         self.warnings.log_as(topic, &format_args!("group {:?}: {message}", self.group.name()));
     }
 
+    /// Warns that `Elector::run` is called although there is this other leader work.
+    pub(crate) fn log_run_beside(&self, other_work: &str) {
+        let message = format!(
+            "run() is called beside {other_work}, but a term has only one job, so it fails when the two meet; \
+             start its work with Leadership::spawn, or give it an elector and a group of its own"
+        );
+        self.log_counted(Topic::SecondJob, &message);
+    }
+
     /// Shows an error in the status, and passes it to `on_error`.
     pub(super) fn record_error(self: &Arc<Self>, error: &Error) {
         let last_error = (error.clone(), Instant::now());

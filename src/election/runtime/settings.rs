@@ -3,7 +3,7 @@
 use super::callbacks::Callbacks;
 use super::callbacks::reports::ReportCallbacks;
 use super::work::{WorkFunction, WorkKind};
-use crate::base::log;
+use crate::base::{SetterCalls, log};
 use crate::election::model::{Error, Group, Identity, Options};
 use crate::election::store::{LeaseStore, lease_prefix_of};
 
@@ -20,8 +20,8 @@ pub(crate) struct Settings {
     pub(crate) ignores_late_work: bool,
     /// The leader work. More than one is an error.
     works: Vec<(WorkKind, Result<WorkFunction, Error>)>,
-    /// The setter's name for each call of `lead`, `on_promote` and the like. A second call replaces the function.
-    setters: Vec<&'static str>,
+    /// The calls of `lead`, `on_promote` and the like. A second call replaces the function.
+    setters: SetterCalls,
 }
 
 impl Settings {
@@ -36,7 +36,7 @@ impl Settings {
             report_callbacks: ReportCallbacks::default(),
             ignores_late_work: false,
             works: Vec::new(),
-            setters: Vec::new(),
+            setters: SetterCalls::default(),
         }
     }
 
@@ -59,7 +59,7 @@ impl Settings {
 
     /// Counts a call of `lead`, `on_promote` or the like, so that the start can warn if it was repeated.
     pub(crate) fn note_setter(&mut self, setter: &'static str) {
-        self.setters.push(setter);
+        self.setters.note(setter);
     }
 
     /// The kind of the leader work, if there is any.
@@ -77,13 +77,21 @@ impl Settings {
     }
 
     /// Warns of each setter that was called more than once, since only its last function is used.
-    pub(super) fn log_replaced_functions(&mut self) {
-        self.setters.sort_unstable();
-        for calls in self.setters.chunk_by(PartialEq::eq).filter(|calls| calls.len() > 1) {
+    pub(super) fn log_replaced_functions(&self) {
+        for warning in self.setters.warnings() {
+            log::warn!("group {:?}: {warning}", self.group);
+        }
+    }
+
+    /// Warns of each function that only a leader calls, for an instance that never leads.
+    pub(crate) fn log_functions_of_observer(&self) {
+        let work = self.work_kind().map(WorkKind::name);
+        let on_promote = self.callbacks.on_promote.is_some().then_some("on_promote()");
+        let on_demote = self.callbacks.on_demote.is_some().then_some("on_demote()");
+        for setter in [work, on_promote, on_demote].into_iter().flatten() {
             log::warn!(
-                "group {:?}: {}() is set more than once, and only the last function is called; combine them into one",
-                self.group,
-                calls[0]
+                "group {:?}: {setter} is set, but an observer never leads; remove it, or use start() instead of observe()",
+                self.group
             );
         }
     }

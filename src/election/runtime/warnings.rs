@@ -33,6 +33,8 @@ pub(super) enum Topic {
     /// The clean-up of leader work or a guard has outlasted its lease.
     LateWork,
     LateCallbacks,
+    /// `Elector::run` is called beside other leader work.
+    SecondJob,
     /// A clean-up has outlasted the grace period.
     Overrun,
     UnfinishedCleanUp,

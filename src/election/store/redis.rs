@@ -31,6 +31,7 @@ pub use tls::Tls;
 use super::kept::KeptSessions;
 use super::membership::MembershipSession;
 use super::{Backend, LeaseStore, Listener, Session, sealed};
+use crate::base::{SetterCalls, log, set_twice};
 use crate::election::model::Error;
 use crate::redis::{Credentials, Endpoint, Resolver, Usage};
 
@@ -129,6 +130,7 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 pub struct RedisStore {
     endpoint: Endpoint,
     kept: Option<Arc<KeptSessions>>,
+    setters: SetterCalls,
 }
 
 impl RedisStore {
@@ -230,7 +232,21 @@ impl RedisStore {
     }
 
     pub(super) fn new(endpoint: Endpoint) -> Self {
-        Self { endpoint, kept: None }
+        Self { endpoint, kept: None, setters: SetterCalls::default() }
+    }
+
+    /// Changes the endpoint. Kept sessions belong to the old one, so they are dropped.
+    fn with_endpoint(self, change: impl FnOnce(Endpoint) -> Endpoint) -> Self {
+        Self { endpoint: change(self.endpoint), kept: None, setters: self.setters }
+    }
+
+    /// Counts a call of a setter for a closure, and warns of the second.
+    fn noting_setter(mut self, setter: &'static str) -> Self {
+        self.setters.note(setter);
+        if self.setters.count(setter) == 2 {
+            log::warn!("RedisStore: {}", set_twice(setter));
+        }
+        self
     }
 
     /// The same store, but one-off calls leave their connections open, so that a monitor need not reconnect for each
@@ -265,7 +281,7 @@ impl RedisStore {
     /// ```
     #[must_use]
     pub fn with_lease_prefix(self, prefix: impl Into<String>) -> Self {
-        Self::new(self.endpoint.with_key_prefix(prefix.into()))
+        self.with_endpoint(|endpoint| endpoint.with_key_prefix(prefix.into()))
     }
 
     /// Looks up host names with this function, which gets the host and the port.
@@ -293,7 +309,8 @@ impl RedisStore {
         self,
         resolve: impl Fn(&str, u16) -> io::Result<Vec<SocketAddr>> + Send + Sync + 'static,
     ) -> Self {
-        Self::new(self.endpoint.with_resolver(Resolver::new(resolve)))
+        self.noting_setter("with_resolver")
+            .with_endpoint(|endpoint| endpoint.with_resolver(Resolver::new(resolve)))
     }
 
     /// Encrypts the connections to servers with these settings, whether or not the URL asks for TLS. Sentinels need it
@@ -307,7 +324,7 @@ impl RedisStore {
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(self, tls: Tls) -> Self {
-        Self::new(self.endpoint.with_tls(tls.0))
+        self.with_endpoint(|endpoint| endpoint.with_tls(tls.0))
     }
 
     /// Logs in to the servers with the credentials that this function returns, not with the URL's user and password.
@@ -352,7 +369,7 @@ impl RedisStore {
         self,
         source: impl Fn() -> io::Result<Credentials> + Send + Sync + 'static,
     ) -> Self {
-        Self::new(self.endpoint.with_credentials(source))
+        self.noting_setter("with_credentials").with_endpoint(|endpoint| endpoint.with_credentials(source))
     }
 
     /// The servers that the leases are on.

@@ -97,6 +97,9 @@ impl Builder {
     }
 
     fn check(&mut self) -> Result<CheckedOptions, Error> {
+        for warning in self.setters.warnings() {
+            crate::base::log::warn!("group {:?}: {warning}", self.group);
+        }
         self.settings.check()?;
         self.settings.check_connections("max_client_connections")?;
         self.settings.check_queues(&self.group)?;
@@ -314,18 +317,24 @@ fn start_elector(election: election::Builder, chores: Chores) -> Result<Arc<Elec
 
 /// Checks the schedules of periodic tasks. Each name may be there once.
 fn declare(
-    periodic: Vec<(String, Result<Box<RawValue>, Error>, Schedule)>,
+    periodic: Vec<(AnyTask, Result<Box<RawValue>, Error>, Schedule)>,
     tasks: &TasksByName<AnyTask>,
     handlers: &[Handler],
     stores: &[Arc<QueueStore>],
 ) -> Result<Vec<QueueSchedules>, Error> {
     let mut schedules = Vec::<QueueSchedules>::new();
-    for (name, payload, schedule) in periodic {
+    for (given, payload, schedule) in periodic {
+        let name = given.name().to_string();
         let task = tasks.get(name.as_str()).ok_or_else(|| {
             Error::options(format!(
                 "the periodic task {name:?} is not declared here; add it with task() or declare()"
             ))
         })?;
+        if let Some(options) = given.options_missing_from(task, &stores[0].name) {
+            crate::base::log::warn!(
+                "task {name:?}: periodic() ignores {options}, since it uses only the name; set that in task() or declare()"
+            );
+        }
         let payload = payload?;
         if let Some(handler) = handlers.iter().find(|handler| **handler.task.name() == *name) {
             handler.check_payload(&payload).map_err(|error| {

@@ -21,7 +21,7 @@ use super::payload::to_json;
 use super::test_queue::{DispatchedTask, TestQueue};
 use super::test_registration::Registration;
 use super::workflow::{TaskWithResult, storing_result};
-use crate::base::message_of;
+use crate::base::{log, message_of, set_twice};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, Effects, FailedTask, NextAttempt, Progress, Task, TextError};
 use crate::runner::settings::Queue;
@@ -129,6 +129,9 @@ impl TestClient {
     /// [message](FailedTask::message) here.
     #[must_use]
     pub fn on_dead_letter(mut self, callback: impl Fn(&FailedTask<'_>) + Send + Sync + 'static) -> Self {
+        if self.hooks.dead_letter.is_some() {
+            log::warn!("TestClient: {}", set_twice("on_dead_letter"));
+        }
         self.hooks.dead_letter = Some(Box::new(callback));
         self
     }

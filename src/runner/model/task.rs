@@ -15,7 +15,7 @@ use serde_json::value::RawValue;
 use super::limit::Limits;
 use super::message::TaskMessage;
 use super::retry::LONGEST_BACKOFF;
-use crate::base::{Backoff, caught, millis};
+use crate::base::{Backoff, caught, millis, set_twice};
 use crate::runner::error::{Error, ErrorKind};
 
 const DEFAULT_RETRIES: u32 = 10;
@@ -78,6 +78,7 @@ pub struct AnyTask {
     reservation_timeout: Duration,
     unique: Option<Unique>,
     limits: Limits,
+    warnings: Vec<String>,
 }
 
 type BackoffFunction = dyn Fn(u32) -> Duration + Send + Sync;
@@ -146,6 +147,9 @@ impl<P> Task<P> {
     /// ```
     #[must_use]
     pub fn backoff(mut self, backoff: impl Fn(u32) -> Duration + Send + Sync + 'static) -> Self {
+        if self.inner.backoff.is_some() {
+            self.inner.warnings.push(set_twice("backoff"));
+        }
         self.inner.backoff = Some(Arc::new(backoff));
         self
     }
@@ -198,6 +202,11 @@ impl<P> Task<P> {
     /// Defaults to not unique.
     #[must_use]
     pub fn unique(mut self, lasts: Duration) -> Self {
+        if self.inner.has_key_closure() {
+            self.inner
+                .warnings
+                .push("unique() replaces unique_by(), whose function is never called; remove one".to_owned());
+        }
         self.inner.unique = Some(Unique { lasts, key: None });
         self
     }
@@ -212,6 +221,9 @@ impl<P> Task<P> {
     where
         P: DeserializeOwned,
     {
+        if self.inner.has_key_closure() {
+            self.inner.warnings.push(set_twice("unique_by"));
+        }
         self.inner.unique = Some(Unique { lasts, key: Some(key_function(key)) });
         self
     }
@@ -304,6 +316,30 @@ impl AnyTask {
         self.unique.is_some()
     }
 
+    /// Names the setters that decide how this task is dispatched, and that `other` lacks. Naming the `default_queue`
+    /// changes nothing.
+    pub(crate) fn options_missing_from(&self, other: &Self, default_queue: &str) -> Option<String> {
+        let mut missing = Vec::new();
+        if self.queue().is_some_and(|queue| queue != default_queue) && other.queue.is_none() {
+            missing.push("queue()");
+        }
+        if self.is_unique() && !other.is_unique() {
+            missing.push(if self.has_key_closure() { "unique_by()" } else { "unique()" });
+        }
+        if self.limits.coalesces() && !other.limits.coalesces() {
+            missing.push("coalesce_by()");
+        }
+        if !self.reservation_timeout.is_zero() && other.reservation_timeout.is_zero() {
+            missing.push("reservation_timeout()");
+        }
+        (!missing.is_empty()).then(|| missing.join(" and "))
+    }
+
+    /// A warning for each function that a later setter has replaced.
+    pub(crate) fn warnings(&self) -> &[String] {
+        &self.warnings
+    }
+
     /// Whether the user's closure makes the unique key.
     pub(crate) fn has_key_closure(&self) -> bool {
         self.unique.as_ref().is_some_and(|unique| unique.key.is_some())
@@ -382,6 +418,7 @@ impl From<String> for AnyTask {
             reservation_timeout: Duration::ZERO,
             unique: None,
             limits: Limits::default(),
+            warnings: Vec::new(),
         }
     }
 }

@@ -13,6 +13,7 @@ use crate::base::since_epoch;
 use crate::runner::client::handle::Client;
 use crate::runner::client::prepare::{MessageOptions, Preparer, encode_headers};
 use crate::runner::client::redis_queue::DelayedDispatch;
+use crate::runner::client::unused_options::warn_of_replaced_functions;
 use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, DelayedDraft, PreparedTask, Tag};
 use crate::runner::store::DueTime;
@@ -64,6 +65,7 @@ impl<'a> Dispatcher<'a> {
         options: &SendOptions,
     ) -> Result<Self, Error> {
         task.check()?;
+        warn_of_replaced_functions(task);
         if let Some(key) = &options.message.key {
             key.check(task.name())?;
         }

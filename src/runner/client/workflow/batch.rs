@@ -69,6 +69,9 @@ impl Batch {
 
     /// Dispatches a member, like [`Task::dispatch`], and returns its id.
     ///
+    /// Pass the [`Task`] itself. A bare name has the default options, and the log warns once if that loses the declared queue
+    /// or uniqueness.
+    ///
     /// # Errors
     ///
     /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the batch is sealed. After
@@ -162,6 +165,7 @@ impl Batch {
         if self.stage != BatchStage::Open {
             return Err(self.closed());
         }
+        self.client.warn_of_ignored_options(task);
         let dispatcher = Dispatcher::new(&self.client, task, &self.options)?;
 
         // Set first, since the caller's iterator can panic.
@@ -300,7 +304,9 @@ impl Client {
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        final_task.into().prepare(self).batch(payload)
+        let final_task = final_task.into();
+        self.warn_of_ignored_options(final_task.as_ref());
+        final_task.prepare(self).batch(payload)
     }
 
     /// Cancels a batch's members, in all queues. Running ones are asked to stop, and the group's leader ends the others

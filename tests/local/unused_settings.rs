@@ -1,0 +1,172 @@
+//! A setting that has no effect gets one warning, which names its setter.
+
+use std::thread;
+use std::time::Duration;
+
+use harness::electors::steady;
+use harness::warnings::{Logged, warnings};
+use harness::{in_own_process, wait_until};
+use taskrunner::election::{Credentials, Elector, MemoryStore, RedisStore};
+use taskrunner::runner::{Builder, Context, Schedule, Task, TaskResult, TaskRunner, TestClient};
+
+const HOUR: Duration = Duration::from_secs(3600);
+/// Nothing connects to it.
+const URL: &str = "redis://127.0.0.1:1";
+
+fn succeeds(_: &Context, (): ()) -> TaskResult {
+    Ok(())
+}
+
+/// Checks that each text is in one warning, and that there is no other. Then forgets them.
+#[track_caller]
+fn expect_warnings(logged: &Logged, texts: &[&str]) {
+    let lines = std::mem::take(&mut *logged.lock().expect("no panic"));
+    for text in texts {
+        assert_eq!(lines.iter().filter(|line| line.contains(text)).count(), 1, "{text}: {lines:#?}");
+    }
+    assert_eq!(lines.len(), texts.len(), "{lines:#?}");
+}
+
+#[test]
+fn a_runner_warns_of_each_function_that_is_replaced() {
+    in_own_process(|| {
+        type Setter = fn(Builder) -> Builder;
+        let logged = warnings();
+        let setters: [(&str, Setter); 7] = [
+            ("election", |builder| builder.election(|election| election)),
+            ("on_error", |builder| builder.on_error(|_| ())),
+            ("on_measured", |builder| builder.on_measured(|_| ())),
+            ("on_long_queue", |builder| builder.on_long_queue(HOUR, |_| ())),
+            ("on_dead_letter", |builder| builder.on_dead_letter(|_| ())),
+            ("on_failed_task", |builder| builder.on_failed_task(|_| TaskResult::Ok(()))),
+            ("capacity", |builder| builder.capacity(|_| 1)),
+        ];
+        for (name, set) in setters {
+            set(TaskRunner::builder(URL, "shop")).for_test().expect("valid options");
+            expect_warnings(logged, &[]);
+            set(set(set(TaskRunner::builder(URL, "shop")))).for_test().expect("valid options");
+            expect_warnings(logged, &[&format!("group \"shop\": {name}() is set more than once")]);
+        }
+    });
+}
+
+#[test]
+fn the_other_builders_warn_of_a_replaced_function_too() {
+    in_own_process(|| {
+        let logged = warnings();
+        let every = steady(&MemoryStore::new()).candidate(false).every(HOUR, |_| Ok(()));
+        drop(every.retry_backoff(|_| HOUR).retry_backoff(|_| HOUR).start().expect("valid options"));
+        expect_warnings(logged, &["retry_backoff() is set more than once"]);
+
+        drop(TestClient::new().on_dead_letter(|_| ()).on_dead_letter(|_| ()));
+        expect_warnings(logged, &["on_dead_letter() is set more than once"]);
+
+        // Programs build a task for each dispatch.
+        for _ in 0..2 {
+            let task = Task::new("mail").backoff(|_| HOUR).backoff(|_| HOUR);
+            let task = task.unique_by(HOUR, u8::to_string).unique_by(HOUR, u8::to_string).unique(HOUR);
+            task.dispatch(&TestClient::new(), &1_u8).expect("it is dispatched");
+        }
+        expect_warnings(logged, &["backoff() is set more", "unique_by() is set more", "unique() replaces"]);
+
+        let declared = Task::<()>::new("declared").backoff(|_| HOUR).backoff(|_| HOUR);
+        TaskRunner::builder(URL, "shop").declare(declared).for_test().expect("valid options");
+        expect_warnings(logged, &["backoff() is set more"]);
+
+        let set_both = |store: RedisStore| {
+            store
+                .with_resolver(|_, _| Ok(Vec::new()))
+                .with_credentials(|| Ok(Credentials::new(None, "secret")))
+        };
+        let store = set_both(RedisStore::open(URL).expect("a valid URL"));
+        expect_warnings(logged, &[]);
+        set_both(set_both(store.with_lease_prefix("app:")));
+        expect_warnings(logged, &["with_resolver() is set more", "with_credentials() is set more"]);
+    });
+}
+
+#[test]
+fn an_observer_warns_of_the_functions_that_it_never_calls() {
+    in_own_process(|| {
+        let logged = warnings();
+        let builder = || steady(&MemoryStore::new()).on_error(drop).on_new_leader(drop);
+        drop(builder().observe().expect("valid options"));
+        expect_warnings(logged, &[]);
+        drop(builder().lead(|_| Ok(())).on_promote(drop).on_demote(drop).observe().expect("valid options"));
+        expect_warnings(logged, &["lead() is set", "on_promote() is set", "on_demote() is set"]);
+    });
+}
+
+#[test]
+fn run_warns_of_other_leader_work_before_any_promotion() {
+    in_own_process(|| {
+        let logged = warnings();
+        let expect_warning = |elector: &Elector, calls: usize, text: &str| {
+            thread::scope(|scope| {
+                for _ in 0..calls {
+                    scope.spawn(|| elector.run(|_| Ok(())));
+                }
+                // The stop ends the calls of `run`, even if the wait fails.
+                let waited = scope.spawn(|| wait_until(|| logged.with(text).len() == 1)).join();
+                elector.stop().ok();
+                waited.expect("it warns");
+            });
+        };
+        let follower = || steady(&MemoryStore::new()).candidate(false);
+        expect_warning(&follower().lead(|_| Ok(())).start().expect("it starts"), 1, "beside lead()");
+        expect_warning(&follower().start().expect("it starts"), 2, "beside another call of run()");
+
+        let directory = tempfile::tempdir().expect("a directory");
+        let socket = directory.path().join("no-server");
+        let runner = TaskRunner::builder(format!("unix://{}", socket.display()), "shop");
+        let runner = runner.start().expect("it starts");
+        expect_warning(runner.elector(), 1, "beside the task runner's chores");
+        assert_eq!(logged.with("run() is called").len(), 3);
+    });
+}
+
+#[test]
+fn a_name_in_a_workflow_lacks_its_declared_options_and_that_is_logged_once() {
+    in_own_process(|| {
+        let logged = warnings();
+        let unique = |name: &str| Task::<()>::new(name).unique(HOUR);
+        let client = TaskRunner::builder(URL, "shop")
+            .add_queue("bulk")
+            .task("first", move |context: &Context, (): ()| {
+                context.then::<(), ()>("next", &())?;
+                context.then::<(), ()>("next", &())?;
+                context.then::<(), ()>("plain", &())?;
+                context.then(unique("typed"), &())
+            })
+            .task(unique("next"), succeeds)
+            .task(unique("typed"), succeeds)
+            .task(Task::new("plain").retries(1), succeeds)
+            .task(Task::new("member").queue("bulk"), succeeds)
+            .task(Task::new("final").queue("bulk"), succeeds)
+            .for_test()
+            .expect("valid options");
+
+        client.dispatch("first", &()).expect("it is dispatched");
+        assert_eq!(client.run_all().expect("they succeed"), 5, "the duplicate runs too");
+        expect_warnings(logged, &["\"next\": it is declared with unique()"]);
+
+        let mut batch = client.batch::<(), ()>("final", &()).expect("it opens");
+        batch.add::<(), ()>("member", &()).expect("it is added");
+        batch.seal().expect("it is sealed");
+        expect_warnings(
+            logged,
+            &["\"member\": it is declared with queue()", "\"final\": it is declared with queue()"],
+        );
+    });
+}
+
+#[test]
+fn options_that_only_periodic_is_given_are_logged() {
+    in_own_process(|| {
+        let logged = warnings();
+        let builder = TaskRunner::builder(URL, "shop").task("report", succeeds);
+        let builder = builder.periodic(Task::<()>::new("report").unique(HOUR), &(), Schedule::every(HOUR));
+        builder.for_test().expect("valid options");
+        expect_warnings(logged, &["periodic() ignores unique()"]);
+    });
+}
