@@ -13,6 +13,7 @@ mod ended;
 mod every;
 mod failing_jobs;
 mod fence_tokens;
+mod first_programs;
 mod following;
 mod handover;
 mod leader_work;

@@ -1,5 +1,6 @@
 //! The state of an elector, and who leads a group as its store says.
 
+use std::fmt;
 use std::time::Duration;
 
 use super::answer::{Answer, HeldLease};
@@ -38,7 +39,7 @@ pub struct Status {
     pub(crate) has_answered: bool,
 }
 
-/// What an instance is doing.
+/// What an instance is doing. It displays in lower case, such as `leader`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Role {
@@ -51,6 +52,17 @@ pub enum Role {
     Releasing,
     /// The elector has ended.
     Stopped,
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Follower => "follower",
+            Self::Leader => "leader",
+            Self::Releasing => "releasing",
+            Self::Stopped => "stopped",
+        })
+    }
 }
 
 /// What has happened since an elector started.

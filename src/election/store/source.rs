@@ -1,14 +1,16 @@
 //! Conversions from URLs and from the `redis` crate's settings to a store.
 
 use std::ops::Deref;
+use std::sync::Arc;
 
 use redis::{Client, ConnectionInfo};
 
-use super::{LeaseStore, RedisStore};
+use super::{LeaseStore, MemoryStore, RedisStore};
 use crate::election::model::Error;
 use crate::redis::Endpoint;
 
 /// What an elector can start from: a [`LeaseStore`], a Redis URL, a `redis::Client` or a `redis::ConnectionInfo`.
+/// The client may be in an `Arc`, and a [`MemoryStore`] may be borrowed.
 ///
 /// One-off calls such as [`inspect_shards`](crate::election::inspect_shards) take a reference to any of them.
 ///
@@ -41,6 +43,18 @@ impl<S: LeaseStore> sealed::Convert for S {
 
     fn as_store(&self) -> Result<impl Deref<Target = impl LeaseStore>, Error> {
         Ok(self)
+    }
+}
+
+impl IntoLeaseStore for &MemoryStore {}
+
+impl sealed::Convert for &MemoryStore {
+    fn into_store(self) -> Result<Box<dyn LeaseStore>, Error> {
+        Ok(Box::new(self.clone()))
+    }
+
+    fn as_store(&self) -> Result<impl Deref<Target = impl LeaseStore>, Error> {
+        Ok(*self)
     }
 }
 
@@ -82,7 +96,7 @@ macro_rules! sources {
 sources!("The same as [`RedisStore::open`].", [&str, &String, String], Endpoint::parse);
 sources!(
     "Copies [the client's settings](RedisStore#from-a-client-of-the-redis-crate).",
-    [&Client, Client],
+    [&Client, Client, &Arc<Client>, Arc<Client>],
     |client: &Client| Endpoint::from_info(client.get_connection_info())
 );
 sources!(
