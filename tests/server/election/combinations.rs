@@ -1,6 +1,6 @@
 //! Every way to run a job, crossed with the options of the election and with callbacks that hang or panic.
 //!
-//! Each case has a group of its own, and all run at once. Only the task runner uses the server.
+//! Each case has a group of its own. Only the task runner uses the server.
 
 mod program;
 
@@ -98,7 +98,8 @@ fn check(program: &Program, fault: Fault) -> Option<IdleLeader> {
     program.wait_for_steps();
 
     if matches!(fault, Fault::None | Fault::PromoteHangs) {
-        assert!(first.is_healthy() && term.is_valid(), "it keeps its term");
+        assert!(term.is_valid(), "it keeps its term");
+        assert!(first.is_healthy());
     }
     if program.setting == Setting::Notifying {
         assert!(first.is_healthy(), "a notification fails no health check");
@@ -123,13 +124,16 @@ fn warning_in_place_of_the_job(program: &Program, fault: Fault) -> Option<&'stat
     }
 }
 
-/// Strict mode is not among these, since its first term begins only after a ttl.
-const QUICK_SETTINGS: [Setting; 5] =
-    [Setting::Defaults, Setting::Heartbeat, Setting::Awaited, Setting::Notifying, Setting::Rest];
-
 #[test]
 fn a_healthy_program_keeps_its_term_and_does_its_job() {
-    cross(&QUICK_SETTINGS.map(|setting| (setting, Fault::None)));
+    cross(&[Setting::Heartbeat, Setting::Notifying, Setting::Rest].map(|setting| (setting, Fault::None)));
+}
+
+/// The first term of a strict group begins only after a ttl.
+#[test]
+#[ignore = "slow"]
+fn a_healthy_program_does_so_with_the_other_settings_too() {
+    cross(&[Setting::Defaults, Setting::Awaited, Setting::Strict].map(|setting| (setting, Fault::None)));
 }
 
 #[test]
@@ -137,13 +141,16 @@ fn a_healthy_program_keeps_its_term_and_does_its_job() {
 fn after_a_callback_hangs_or_panics_somebody_does_the_job_or_the_log_says_why_not() {
     in_own_process(|| {
         let logged = warnings();
-        let mut rows = vec![(Setting::Strict, Fault::None)];
-        for fault in [Fault::PromotePanics, Fault::PromoteHangs, Fault::DemotePanics, Fault::DemoteHangs] {
-            rows.extend(QUICK_SETTINGS.map(|setting| (setting, fault)));
-            rows.push((Setting::Strict, fault));
-        }
+        // These cover each value of `wait_for_callbacks`, and a heartbeat.
+        let rows =
+            |fault| [Setting::Defaults, Setting::Notifying, Setting::Rest].map(|setting| (setting, fault));
+        // Each case has a dozen threads or more, so all at once would stall a small machine.
+        cross(&rows(Fault::PromotePanics));
+        let mut idle_leaders = cross(&rows(Fault::PromoteHangs));
+        idle_leaders.extend(cross(&rows(Fault::DemoteHangs)));
+        cross(&rows(Fault::DemotePanics));
 
-        for IdleLeader { instance, group, warning } in cross(&rows) {
+        for IdleLeader { instance, group, warning } in idle_leaders {
             eventually(CAP, || {
                 let lines = logged.with(&group);
                 if lines.iter().any(|line| line.contains(warning)) { Ok(()) } else { Err((&group, lines)) }

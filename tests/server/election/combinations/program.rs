@@ -203,7 +203,7 @@ struct Callbacks {
 impl Callbacks {
     fn on_promote(&self, leadership: Leadership) {
         self.promoted.send(leadership.clone()).ok();
-        assert!(self.fault != Fault::PromotePanics, "as planned");
+        self.panic_on(Fault::PromotePanics);
         if self.fault == Fault::PromoteHangs {
             self.hang();
         }
@@ -217,12 +217,19 @@ impl Callbacks {
     }
 
     fn on_demote(&self) {
-        assert!(self.fault != Fault::DemotePanics, "as planned");
+        self.panic_on(Fault::DemotePanics);
         if self.fault == Fault::DemoteHangs {
             self.hang();
         }
         if let Ok(thread) = self.threads.1.try_recv() {
             thread.join().expect("no panic");
+        }
+    }
+
+    /// Skips the panic hook, whose backtraces would take much of the test's time.
+    fn panic_on(&self, fault: Fault) {
+        if self.fault == fault {
+            std::panic::resume_unwind(Box::new("as planned"));
         }
     }
 
