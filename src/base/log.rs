@@ -122,6 +122,7 @@ const FIXED_TARGETS: &[(&str, &str, &str)] = &[
     (WORKER, "running::settle", "taskrunner::runner::worker::process::settle"),
     (WORKER, "settling::operation", "taskrunner::runner::worker::settler::operation"),
     (WORKER, "upkeep", "taskrunner::runner::worker::keeper"),
+    (WORKER, "upkeep::capacity", "taskrunner::runner::worker::keeper"),
     (WORKER, "upkeep::leader_check", "taskrunner::runner::worker::leader_check"),
     (WORKER, "upkeep::poll", "taskrunner::runner::worker::poll"),
 ];

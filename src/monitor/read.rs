@@ -15,7 +15,7 @@ use crate::jobs::crontab::{CrontabRecord, read_crontab};
 use crate::records;
 use crate::records::{GroupStatus, History, RunOutcome, TermEnd, group_status, history};
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
-use crate::runner::model::{QueueSnapshots, note_if_idle};
+use crate::runner::model::{QueueSnapshots, relate_queues};
 use crate::runner::{Error, Inspector};
 
 /// Each group takes a few round trips, so several are read at once. The monitor keeps enough connections for this.
@@ -261,7 +261,7 @@ impl GroupSnapshot {
 
     fn set_queues(&mut self, queues: QueueSnapshots) {
         self.queues = queues;
-        note_if_idle(&mut self.queues);
+        relate_queues(&mut self.queues);
     }
 }
 

@@ -204,7 +204,7 @@ impl TermState<'_, '_, '_> {
     }
 
     fn decide_capacity(&mut self) -> Result<Instant, ChoreError> {
-        capacity::decide(&mut self.main.term, self.collected.average, &mut self.published)
+        capacity::decide(&mut self.main.term, &mut self.collected, &mut self.published)
     }
 
     fn measure(&mut self) -> Result<Instant, ChoreError> {

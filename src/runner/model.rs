@@ -27,6 +27,7 @@ mod suspicion;
 mod task;
 mod time;
 mod turns;
+mod wait;
 mod workflow;
 
 pub use finished::{FinalState, FinishedTask};
@@ -65,9 +66,8 @@ pub(crate) use retry::{NextAttempt, TextError};
 pub(crate) use schedule::{DeclaredSchedule, ScheduleRecord};
 pub(crate) use snapshot::{
     CRASHES, ErrorCounts, Holder, IdleBatch, Line, NAMED_SUSPECTS, NEW_DEAD_LETTER, NewDeadLetters, Outage,
-    QueueDetails, QueueSnapshots, REPORT_DELAY, StoredSchedules, Wait, WaitReason, WaitingSet, note_if_idle,
+    QueueDetails, QueueSnapshots, REPORT_DELAY, StoredSchedules, Wait, WaitReason, WaitingSet, relate_queues,
 };
-pub(crate) use stats::predicted_wait;
 pub(crate) use streak::{ErrorTally, OutcomeReport, Streak, TaskStreaks, commonest_error};
 pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use suspicion::{CrashRecord, SUSPECT_ROUND, first_gap};
@@ -75,4 +75,5 @@ pub(crate) use task::stored::StoredTask;
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
 pub(crate) use time::{dispatched_at, due_time};
 pub(crate) use turns::Turns;
+pub(crate) use wait::{QueueLoad, WorkerShare, predict_together};
 pub(crate) use workflow::{Effects, FollowUp, FollowUpMark, SavedRun, Tag, batch_id, queue_of_batch};

@@ -87,7 +87,7 @@ pub(crate) use locks::locks_per_call;
 pub(crate) use migration::MigrationStore;
 pub(crate) use notifications::{Notification, Subscriber, Topic};
 pub(crate) use queue::{QueueStore, ServerConnections};
-pub(crate) use registry::instances::{InstanceCount, InstanceReport};
+pub(crate) use registry::instances::{InstanceCount, InstanceRecord, InstanceReport};
 pub(crate) use registry::poll::{PollReply, PollRequest, poll_interval, unless_polled};
 pub(crate) use registry::queues::{Registry, registration};
 pub(crate) use reply::{is_denied, may_lack_group};

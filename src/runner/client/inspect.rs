@@ -18,7 +18,7 @@ impl Client {
     /// the server does not answer, or a key has an unexpected type. Nothing was changed.
     pub fn stats(&self) -> Result<Stats, Error> {
         let leader = self.store()?.leader()?;
-        self.with_session(|session| session.stats().read(leader))
+        self.with_session(|session| session.stats().read_among_others(leader))
     }
 
     /// Lists at most `limit` delayed tasks, the one that is due first at the beginning.

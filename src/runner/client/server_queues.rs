@@ -8,7 +8,7 @@ use super::handle::Client;
 use crate::base::Instant;
 use crate::election::{Leader, RedisStore};
 use crate::runner::error::Error;
-use crate::runner::model::{QueueSnapshots, Stats};
+use crate::runner::model::{QueueSnapshots, Stats, predict_together};
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::store::{Registry, ServerConnections, Session};
 
@@ -39,9 +39,11 @@ impl ServerQueues {
         group: &str,
         leader: Option<&Leader>,
     ) -> Result<BTreeMap<String, Result<Stats, Error>>, Error> {
-        self.with_registry(group, |session, registry| {
+        let mut queues = self.with_registry(group, |session, registry| {
             read_each(session, registry, |queue| queue.stats().read_with(registry, leader.cloned()))
-        })
+        })?;
+        predict_together(queues.values_mut().flatten());
+        Ok(queues)
     }
 
     pub(crate) fn snapshots(&self, group: &str, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {

@@ -1,4 +1,4 @@
-//! The backlog of all the group's queues together, for measurements and the capacity policy.
+//! The backlog of all the group's queues together, for measurements and for deciding the capacity.
 //!
 //! A queue's *backlog* is its waiting tasks. The *registry* is the list in Redis of the group's queues and their options.
 
@@ -9,34 +9,48 @@ use super::refused::PAUSE_FACTOR;
 use super::term::LeaderTerm;
 use crate::base::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::predicted_wait;
+use crate::runner::model::QueueLoad;
 use crate::runner::settings::Queue;
-use crate::runner::store::{InstanceCount, Registry, Session};
+use crate::runner::store::{InstanceCount, InstanceRecord, Registry, Session, is_denied};
 
 #[derive(Default)]
 pub(super) struct GroupBacklog {
     pub(super) length: u64,
     /// Also true if a queue could not be read.
     pub(super) is_estimate: bool,
-    /// That of the slowest queue, or of all tasks on all workers if that is longer.
-    pub(super) predicted_wait: Duration,
     pub(super) instances: u32,
     pub(super) workers: u32,
+    pub(super) queues: Vec<QueueLoad>,
 }
 
-/// Which queues count.
+impl GroupBacklog {
+    /// That of the slowest queue.
+    pub(super) fn predicted_wait(&self) -> Duration {
+        self.queues.iter().map(|queue| queue.predicted_wait(&self.queues)).max().unwrap_or_default()
+    }
+}
+
+/// What the backlog is read for. Only a measurement counts the queues that are paused or that no runner has ever served, since
+/// more workers would not shorten them.
 #[derive(Clone, Copy, PartialEq)]
-pub(super) enum CountedQueues {
-    All,
-    /// Not those that are paused or that no runner has ever served, since more workers would not shorten them.
-    Runnable,
+pub(super) enum Purpose {
+    Measurement,
+    Policy,
 }
 
 /// What one queue adds to a [`GroupBacklog`].
 struct QueueBacklog {
     length: u64,
     is_estimate: bool,
-    predicted_wait: Duration,
+    load: QueueLoad,
+}
+
+/// What is the same for each queue of one reading.
+struct GroupReading {
+    purpose: Purpose,
+    average: Duration,
+    registry: Registry,
+    instances: Vec<InstanceRecord>,
 }
 
 #[derive(Debug, Default)]
@@ -46,23 +60,24 @@ pub(super) struct BacklogReader {
 }
 
 impl BacklogReader {
-    /// Adds up the backlogs of the counted queues. `average` is the time that a task takes.
+    /// Adds up the backlogs of the queues. `average` is the run time in those that have no average of their own.
     ///
     /// A queue that cannot be read is reported and left out for a while. Fails if none can be read.
     pub(super) fn read(
         &mut self,
         term: &mut LeaderTerm<'_>,
         average: Duration,
-        counted: CountedQueues,
+        purpose: Purpose,
     ) -> Result<GroupBacklog, Error> {
-        let instances = term.session.instances().count()?;
-        let mut total =
-            GroupBacklog { instances: instances.count, workers: instances.workers, ..Default::default() };
+        let instances = read_instances(term)?;
+        let InstanceCount { count, workers, .. } = InstanceCount::of(term.store(), &instances);
+        let mut total = GroupBacklog { instances: count, workers, ..Default::default() };
 
         // Another chore reports a registry that cannot be read.
         let registry = term.session.registry().read();
         total.is_estimate = registry.is_err();
-        let mut queues = counted_queues(term, &registry.unwrap_or_default(), counted);
+        let group = GroupReading { purpose, average, registry: registry.unwrap_or_default(), instances };
+        let mut queues = group.counted_queues(term);
 
         // Only the pauses that still run are kept, and their queues are left out.
         self.retry_at.retain(|name, at| *at > Instant::now() && queues.contains_key(name));
@@ -71,11 +86,11 @@ impl BacklogReader {
         let mut errors = Vec::new();
         for (name, queue) in &queues {
             let began = Instant::now();
-            match read_queue(&mut term.session, queue, counted, average, instances) {
+            match group.read_queue(&mut term.session, queue) {
                 Ok(backlog) => {
                     total.length += backlog.length;
                     total.is_estimate |= backlog.is_estimate;
-                    total.predicted_wait = total.predicted_wait.max(backlog.predicted_wait);
+                    total.queues.push(backlog.load);
                 }
                 Err(error) => {
                     self.retry_at.insert(name.clone(), began + began.elapsed() * PAUSE_FACTOR);
@@ -96,56 +111,61 @@ impl BacklogReader {
         }
 
         total.is_estimate |= !self.retry_at.is_empty();
-        // Queues can share workers, so all tasks together may take longer than the slowest queue alone.
-        total.predicted_wait = total.predicted_wait.max(predicted_wait(average, total.length, total.workers));
         Ok(total)
     }
 }
 
-/// The queues that are configured here, and the registered ones that count, by name.
-fn counted_queues(
-    term: &LeaderTerm<'_>,
-    registry: &Registry,
-    counted: CountedQueues,
-) -> HashMap<String, Queue> {
-    let group = &term.session.keys.group;
-    // This instance serves a queue, that is, runs its tasks, if the weight is above 0.
-    let (served, unserved): (Vec<_>, _) =
-        term.chores.settings.queues().cloned().partition(|queue| queue.weight > 0);
-    let registered = registry
-        .queues()
-        .filter(|queue| counted == CountedQueues::All || registry.was_served(&queue.name_in(group)));
-
-    // A later entry replaces an earlier one of the same name, so the options of whoever serves a queue win.
-    let queues = unserved.into_iter().chain(registered).chain(served);
-    queues.map(|queue| (queue.name_in(group), queue)).collect()
+/// The live instances. The leader is among them even before its first report, or after Redis has lost that.
+fn read_instances(term: &mut LeaderTerm<'_>) -> Result<Vec<InstanceRecord>, Error> {
+    let mut instances = term.session.instances().read()?;
+    let (_group, id) = term.chores.identity.wait();
+    if instances.iter().all(|instance| instance.id != id.as_str()) {
+        instances.push(InstanceRecord::configured(id.as_str(), term.store(), &term.chores.settings));
+    }
+    Ok(instances)
 }
 
-/// Reads the backlog of one queue. A paused one counts as empty if only runnable queues count.
-///
-/// `main_instances` are those of the leader's main queue, which is the session's.
-fn read_queue(
-    main: &mut Session<'_>,
-    queue: &Queue,
-    counted: CountedQueues,
-    average: Duration,
-    main_instances: InstanceCount,
-) -> Result<QueueBacklog, Error> {
-    let store = main.store.sibling(queue)?;
-    let is_main = store.name == main.store.name;
-    let mut session = main.for_queue(&store);
+impl GroupReading {
+    /// The queues that are configured here, and the registered ones that count, by name.
+    fn counted_queues(&self, term: &LeaderTerm<'_>) -> HashMap<String, Queue> {
+        let group = &term.session.keys.group;
+        // This instance serves a queue, that is, runs its tasks, if the weight is above 0.
+        let (served, unserved): (Vec<_>, _) =
+            term.chores.settings.queues().cloned().partition(|queue| queue.weight > 0);
+        let registered = self.registry.queues().filter(|queue| {
+            self.purpose == Purpose::Measurement || self.registry.was_served(&queue.name_in(group))
+        });
 
-    let mut backlog = session.stats().read_backlog()?;
-    if counted == CountedQueues::Runnable && backlog.length > 0 && session.consumer_group().is_paused()? {
-        backlog.length = 0;
+        // A later entry replaces an earlier one of the same name, so the options of whoever serves a queue win.
+        let queues = unserved.into_iter().chain(registered).chain(served);
+        queues.map(|queue| (queue.name_in(group), queue)).collect()
     }
 
-    // Another queue can have other workers. For an empty one, that is not worth a call.
-    let instances =
-        if is_main || backlog.length == 0 { main_instances } else { session.instances().count()? };
-    Ok(QueueBacklog {
-        length: backlog.length,
-        is_estimate: backlog.is_estimate,
-        predicted_wait: backlog.predicted_wait(average, instances),
-    })
+    /// Reads the backlog of one queue, and only those details that matter for the purpose.
+    fn read_queue(&self, main: &mut Session<'_>, queue: &Queue) -> Result<QueueBacklog, Error> {
+        let store = main.store.sibling(queue)?;
+        let mut session = main.for_queue(&store);
+        let backlog = session.stats().read_backlog()?;
+        let mut load = backlog.load(&store, &self.registry, &self.instances, self.average);
+
+        let is_measurement = self.purpose == Purpose::Measurement;
+        let is_one_of_several = self.registry.has_several_queues();
+        if backlog.length > 0 && (is_one_of_several || !is_measurement) {
+            load.is_paused = unless_denied(session.consumer_group().is_paused())?;
+        }
+        if backlog.length > 0 && is_one_of_several && self.purpose != Purpose::Policy {
+            load.average = unless_denied(session.stats().read_average())?.unwrap_or(self.average);
+        }
+
+        let length = if load.is_paused && !is_measurement { 0 } else { backlog.length };
+        Ok(QueueBacklog { length, is_estimate: backlog.is_estimate, load })
+    }
+}
+
+/// A user who may not read a detail does without it.
+fn unless_denied<T: Default>(read: Result<T, Error>) -> Result<T, Error> {
+    match read {
+        Err(error) if is_denied(&error) => Ok(T::default()),
+        read => read,
+    }
 }

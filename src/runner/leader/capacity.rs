@@ -4,11 +4,11 @@
 
 use std::iter;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::backlog::{BacklogReader, CountedQueues};
+use super::backlog::{BacklogReader, Purpose};
 use super::closures::{CHECK_EVERY, PendingResults};
 use super::term::LeaderTerm;
+use super::timings::CollectedTimings;
 use crate::base::{Instant, caught};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Load;
@@ -27,10 +27,10 @@ pub(super) struct PublishedCapacity {
 }
 
 /// Asks the policy for the capacity, and publishes it if it has changed. A leader without a policy withdraws an earlier
-/// leader's decision, once. `average` is the time that a task takes. Returns when to run again.
+/// leader's decision, once. Returns when to run again.
 pub(super) fn decide(
     term: &mut LeaderTerm<'_>,
-    average: Duration,
+    timings: &mut CollectedTimings,
     published: &mut PublishedCapacity,
 ) -> Result<Instant, ChoreError> {
     let chores = term.chores;
@@ -43,7 +43,7 @@ pub(super) fn decide(
     let mut call = match published.pending.take() {
         Some(call) => call,
         None => {
-            let load = read_load(term, average, &mut published.backlog)?;
+            let load = read_load(term, timings, &mut published.backlog)?;
             let policy = Arc::clone(policy);
             chores.policy_thread.start(iter::once_with(move || caught(|| policy(&load))))
         }
@@ -65,10 +65,11 @@ pub(super) fn decide(
 
 fn read_load(
     term: &mut LeaderTerm<'_>,
-    average: Duration,
+    timings: &mut CollectedTimings,
     reader: &mut BacklogReader,
 ) -> Result<Load, Error> {
-    let backlog = reader.read(term, average, CountedQueues::Runnable)?;
+    let average = timings.average(term)?;
+    let backlog = reader.read(term, average, Purpose::Policy)?;
     Ok(Load {
         length: backlog.length,
         length_is_estimate: backlog.is_estimate,

@@ -108,6 +108,7 @@ impl Leader {
             thread::spawn(move || body(&StopSignal::default()));
             closures
         });
+        let (group, id) = elector.identity();
         let chores = Chores {
             store,
             settings: Arc::new(Settings { queue, ..Settings::default() }),
@@ -122,7 +123,7 @@ impl Leader {
             policy_thread,
             key_thread,
             has_measurement_callback: true,
-            identity: Arc::default(),
+            identity: Arc::new((group.clone(), id.clone()).into()),
         };
         let (times, scheduler) = Default::default();
         Self { chores, elector, leadership, connection, events, times, scheduler }

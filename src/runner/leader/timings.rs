@@ -9,7 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::backlog::{BacklogReader, CountedQueues};
+use super::backlog::{BacklogReader, Purpose};
 use super::term::LeaderTerm;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Measurement, TaskTiming};
@@ -30,8 +30,8 @@ pub(super) struct CollectedTimings {
     used_tokens: BTreeSet<String>,
     /// The fields that were reported because they are not numbers.
     reported_fields: BTreeSet<String>,
-    /// The average time of a task in the last measurement.
-    pub(super) average: Duration,
+    /// The average time of a task in the last measurement. `None` until this leader has measured or read one.
+    average: Option<Duration>,
     backlog: BacklogReader,
 }
 
@@ -46,7 +46,7 @@ pub(super) fn measure(term: &mut LeaderTerm<'_>, collected: &mut CollectedTiming
     let timings = collected.sum_unused(term, &collections);
     let sum = timings.values().fold(TaskTiming::default(), TaskTiming::add);
     if sum.count > 0 {
-        collected.average = sum.average();
+        collected.average = Some(sum.average());
     }
     if term.chores.has_measurement_callback {
         collected.call_back(term, timings)?;
@@ -62,6 +62,21 @@ pub(super) fn measure(term: &mut LeaderTerm<'_>, collected: &mut CollectedTiming
 }
 
 impl CollectedTimings {
+    /// The average time of a task, or zero if none is known. A new leader starts from the stored timings.
+    pub(super) fn average(&mut self, term: &mut LeaderTerm<'_>) -> Result<Duration, Error> {
+        if let Some(average) = self.average {
+            return Ok(average);
+        }
+        let average = match term.session.timings().read() {
+            Ok(timings) => timings.average(),
+            // That must not stop the capacity policy. A measurement reports what is wrong with the key.
+            Err(error) if error.kind() == ErrorKind::Permanent => Duration::ZERO,
+            Err(error) => return Err(error),
+        };
+        self.average = Some(average);
+        Ok(average)
+    }
+
     /// Adds up the timings that were not used before, by task.
     fn sum_unused(
         &mut self,
@@ -94,9 +109,10 @@ impl CollectedTimings {
         term: &mut LeaderTerm<'_>,
         timings: BTreeMap<String, TaskTiming>,
     ) -> Result<(), Error> {
-        let backlog = self.backlog.read(term, self.average, CountedQueues::All)?;
+        let average = self.average(term)?;
+        let backlog = self.backlog.read(term, average, Purpose::Measurement)?;
         let measurement = Measurement {
-            predicted_wait: backlog.predicted_wait,
+            predicted_wait: backlog.predicted_wait(),
             timings,
             length: backlog.length,
             length_is_estimate: backlog.is_estimate,

@@ -12,6 +12,7 @@ use super::listing::DeadLetter;
 use super::schedule::ScheduleInfo;
 use super::stats::Stats;
 use super::streak::{EXAMPLE_CHARS, Streak, TaskStreaks};
+use super::wait::predict_together;
 use super::workflow::BatchInfo;
 use crate::base::text::excerpt;
 use crate::runner::error::Error;
@@ -253,8 +254,11 @@ impl QueueSnapshot {
     }
 }
 
-/// Notes in each queue of a group whether all are empty. A batch can have members in any of them.
-pub(crate) fn note_if_idle(queues: &mut QueueSnapshots) {
+/// Adds to each queue of a group what depends on the others: its predicted wait, and whether all are empty. A batch can have
+/// members in any of them.
+pub(crate) fn relate_queues(queues: &mut QueueSnapshots) {
+    predict_together(queues.values_mut().flatten().map(|queue| &mut queue.stats));
+
     let is_empty = |QueueSnapshot { stats, details, .. }: &QueueSnapshot| {
         stats.length + stats.limited + stats.failing + stats.outbox + details.workflow_delayed.count == 0
     };

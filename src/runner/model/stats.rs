@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use super::limit::LimitInfo;
+use super::wait::QueueLoad;
 use crate::election::Leader;
 
 /// The state of a group and one of its queues, from [`Client::stats`](crate::runner::Client::stats).
@@ -74,9 +75,14 @@ pub struct Stats {
     /// How long a task takes on average, by the leader's last measurement and all reports since. Zero if nothing is
     /// known. In a group with several queues, it is a moving average of this queue's runs, if it had any lately.
     pub average: Duration,
-    /// How long a task that is dispatched now will wait for a worker. It is the largest of three figures:
+    /// How long a task that is dispatched now will wait for a worker. It is the largest of these figures:
     ///
-    /// - `average` times `length`, divided by `queue_workers`.
+    /// - `average` times `length`, divided by the workers that may run the queue's tasks, given its
+    ///   [`max_workers`](crate::runner::Queue::max_workers). Tasks without a handler do not count. While a worker is free and
+    ///   no task waits, this is 2 ms at most.
+    /// - The time for the waiting tasks, together with those of other queues that go first by weight or priority. Another
+    ///   queue counts if it can occupy all of this one's workers. [`Client::stats`](crate::runner::Client::stats) reads up to
+    ///   16 other queues for that.
     /// - The age of the oldest waiting task. If the queue has never had a worker, this counts only once it exceeds a minute.
     /// - How long all its workers have been busy without starting a task from any queue. Instances report this every
     ///   2 to 4 s, or every 10 s on a cluster.
@@ -84,8 +90,13 @@ pub struct Stats {
     /// So it keeps growing when workers hang, are absent, or are busy with a more urgent queue. It is too high while an old
     /// backlog drains. If an instance is killed, the runs of its last second are missing from the average.
     ///
+    /// The workers of Go instances are estimated from the tasks that they hold, if tasks take at least 100 ms. If instances
+    /// give a queue different weights or caps, those of the last instance to report count.
+    ///
     /// Unless the queue [is served](Self::is_served), this is only a lower bound.
     pub predicted_wait: Duration,
+    /// What the prediction is computed from.
+    pub(crate) load: QueueLoad,
     /// The timings of each task since the leader's last measurement.
     pub timings: BTreeMap<String, TaskTiming>,
 }
@@ -135,7 +146,7 @@ pub struct Measurement {
     pub instances: u32,
     /// How many workers the instances have together.
     pub workers: u32,
-    /// The longest [predicted wait](Stats::predicted_wait) among the queues, by the whole group's average run time.
+    /// The longest [predicted wait](Stats::predicted_wait) among the queues.
     pub predicted_wait: Duration,
 }
 
@@ -147,9 +158,10 @@ pub struct Load {
     pub length: u64,
     /// Whether `length` is an [estimate](Stats::length_is_estimate).
     pub length_is_estimate: bool,
-    /// How long a task took on average in the last measurement. Zero if nothing is known.
+    /// How long a task took on average in the last measurement. A new leader starts from the group's
+    /// [average](Stats::average). Zero if nothing is known.
     pub average: Duration,
-    /// How many instances the group has.
+    /// How many instances the group has: at least the leader.
     pub instances: u32,
     /// How many workers the instances have together.
     pub workers: u32,
@@ -184,24 +196,14 @@ impl TaskTiming {
     }
 }
 
-/// How long a task waits behind this many others.
-pub(crate) fn predicted_wait(average: Duration, length: u64, workers: u32) -> Duration {
-    let nanos = average.as_nanos().saturating_mul(u128::from(length)) / u128::from(workers.max(1));
-    Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_wait_is_divided_by_the_workers_of_all_instances_and_never_by_none() {
-        let ms = Duration::from_millis;
+    fn the_average_of_no_runs_is_zero() {
         let average = |sum_ms, count| TaskTiming { sum_ms, count }.average();
         assert_eq!(average(0, 0), Duration::ZERO);
         assert_eq!(average(10, 4), Duration::from_micros(2500));
-        assert_eq!(predicted_wait(ms(100), 60, 20), ms(300));
-        assert_eq!(predicted_wait(ms(100), 60, 0), ms(6000));
-        assert_eq!(predicted_wait(Duration::MAX, u64::MAX, 1), Duration::from_nanos(u64::MAX));
     }
 }

@@ -18,23 +18,25 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 
 use self::backlog::{Backlog, backlog_command, parse_backlog};
-use self::timings::parse_timings;
+use self::timings::StoredTimings;
 use super::delayed::sets::delayed_keys;
-use super::keys::beside;
 use super::limits::inspect::parse_limits;
 use super::registry::instances::{InstanceCount, instances_commands, parse_instances};
-use super::reply::{is_denied, list, malformed, text, unsigned};
+use super::reply::{is_denied, malformed, text, unsigned};
 use super::{QueueKeys, QueueStore, Registry, Script, Session, coalesce, script};
 use crate::base::from_unix_ms;
 use crate::election::Leader;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Stats, TaskTiming, due_time};
+use crate::runner::model::{QueueLoad, Stats, due_time};
 
 const LAST_DEAD_LETTER: Script = script!("stats/last_dead_letter");
 const PAUSED_SINCE: Script = script!("stats/paused_since");
 const QUEUE_AVERAGE: Script = script!("stats/queue_average");
 const NEXT_DUE: Script = script!("stats/next_due");
+
+/// How many other queues are read for one queue's predicted wait.
+const MAX_OTHER_QUEUES: usize = 16;
 
 /// The statistics of a queue.
 pub(crate) struct StatsStore<'a> {
@@ -52,6 +54,30 @@ impl StatsStore<'_> {
         })
     }
 
+    /// Like [`read`](Self::read), but the predicted wait allows for the group's other queues, as far as they can be read.
+    pub(crate) fn read_among_others(&mut self, leader: Option<Leader>) -> Result<Stats, Error> {
+        let store = self.session.store;
+        self.session.connection.as_one_call(|connection| {
+            let registry = store.session(connection).registry().read()?;
+            let mut stats = store.session(connection).stats().read_with(&registry, leader)?;
+            if !stats.load.depends_on_others() {
+                return Ok(stats);
+            }
+
+            let others = registry.names().filter(|name| **name != *store.name);
+            let mut loads = Vec::new();
+            for queue in others.filter_map(|name| registry.served(name)).take(MAX_OTHER_QUEUES) {
+                let Ok(other) = store.sibling(&queue) else { continue };
+                // A queue that cannot be read gives its workers no tasks either.
+                if let Ok(other) = other.session(connection).stats().read_with(&registry, None) {
+                    loads.push(other.load);
+                }
+            }
+            stats.predicted_wait = stats.load.predicted_wait(&loads);
+            Ok(stats)
+        })
+    }
+
     /// Like [`read`](Self::read), for a caller that has read the registry and set a deadline.
     pub(crate) fn read_with(&mut self, registry: &Registry, leader: Option<Leader>) -> Result<Stats, Error> {
         let store = self.session.store;
@@ -61,13 +87,21 @@ impl StatsStore<'_> {
         let mut replies = StatsReplies::new(replies).ok_or_else(failed)?;
         let backlog_reply = mem::take(&mut replies.stream[0]);
         let backlog = self.complete_backlog(backlog_reply)?;
-        parse(store, &backlog, replies, leader).ok_or_else(failed)
+        parse(store, registry, &backlog, replies, leader).ok_or_else(failed)
     }
 
     pub(crate) fn read_backlog(&mut self) -> Result<Backlog, Error> {
         let Session { store, keys, .. } = self.session;
         let reply = self.session.send(&keys.stream, &backlog_command(keys, store.options.delete_on_ack));
         self.complete_backlog(reply.map_err(|error| not_measured(keys, error))?)
+    }
+
+    /// The moving average of this queue's run times, if it has had runs lately.
+    pub(crate) fn read_average(&mut self) -> Result<Option<Duration>, Error> {
+        let history = self.session.keys.history();
+        let reply = self.session.send(&history, &QUEUE_AVERAGE.eval(&[&history]));
+        let micros = reply.map_err(|error| Error::call(format!("read {history:?}"), error))?;
+        Ok(unsigned(&micros).map(Duration::from_micros))
     }
 
     /// Returns the replies to each of the reads. It takes one round trip for all, or on a cluster one for each. Fails if any
@@ -175,13 +209,12 @@ fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
         store.options.delete_on_ack && registry.get(&store.name).is_none_or(|queue| queue.delete_on_ack);
     let mut of_stream = vec![backlog_command(keys, delete_on_ack)];
     // With one queue, the group's average is better: it includes Go instances and older releases.
-    if registry.names().count() > 1 {
+    if registry.has_several_queues() {
         of_stream.push(QUEUE_AVERAGE.eval(&[&keys.history()]));
     }
 
     let retries = keys.retries();
     let dead = &keys.dead_letters;
-    let last_measurement = cmd("HMGET").arg(beside(&keys.metrics, "last")).arg("sum_ms").arg("count").take();
     let paused = keys.paused();
     let mut reads = vec![
         about(&keys.stream, of_stream),
@@ -191,7 +224,7 @@ fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
         ),
         about(dead, vec![read("XLEN", dead), LAST_DEAD_LETTER.eval(&[dead])]),
         about(&keys.instances, instances_commands(keys)),
-        about(&keys.metrics, vec![read("HGETALL", &keys.metrics), last_measurement]),
+        about(&keys.metrics, StoredTimings::commands(keys)),
         about(&paused, vec![PAUSED_SINCE.eval(&[&paused])]),
     ];
     for set in delayed_keys(store, registry) {
@@ -203,6 +236,7 @@ fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
 /// Puts the statistics together. `None` if a reply does not fit its command.
 fn parse(
     store: &QueueStore,
+    registry: &Registry,
     backlog: &Backlog,
     replies: StatsReplies,
     leader: Option<Leader>,
@@ -223,18 +257,17 @@ fn parse(
     let delayed = delayed_sets.iter().filter_map(|set| unsigned(set.first()?)).sum();
     let next_due = delayed_sets.iter().filter_map(|set| due_time(text(set.get(1)?)?.parse().ok()?)).min();
     let dead_count = unsigned(dead_letters.first()?)?;
-    let instances = InstanceCount::of(store, &parse_instances(instances)?);
+    let records = parse_instances(instances)?;
+    let instances = InstanceCount::of(store, &records);
 
     // The average run time is the queue's own if that was read. Otherwise it is the group's, over the last measurement and
     // all runs since.
-    let [timings, last_measurement] = <[Value; 2]>::try_from(metrics).ok()?;
-    let timings = parse_timings(&store.keys, timings)?;
-    let all_runs = timings.values().fold(parse_measurement(last_measurement)?, TaskTiming::add);
+    let timings = StoredTimings::parse(&store.keys, metrics)?;
     let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
-    let average = own_average.unwrap_or_else(|| all_runs.average());
+    let average = own_average.unwrap_or_else(|| timings.average());
 
-    // An entry waits unless an instance has fetched it and has not handed it back.
-    let waiting = backlog.length.saturating_sub(backlog.fetched);
+    let is_paused = pause != [Value::Nil];
+    let load = QueueLoad { is_paused, ..backlog.load(store, registry, &records, average) };
 
     // Handing an entry back sets its idle time to `store.returned_idle()`, so the excess is how long ago that was.
     let since_handed_back = backlog.returned_idle.map(|idle| idle.saturating_sub(store.returned_idle()));
@@ -247,13 +280,13 @@ fn parse(
 
     Some(Stats {
         queue: store.name.to_string(),
-        is_paused: pause != [Value::Nil],
+        is_paused,
         paused_since: pause.first().and_then(time),
         has_group: backlog.has_group,
         length: backlog.length,
         length_is_estimate: backlog.is_estimate,
         pending: backlog.pending,
-        waiting,
+        waiting: load.waiting,
         longest_wait: backlog.longest_wait,
         unattended,
         running: backlog.running(),
@@ -275,16 +308,10 @@ fn parse(
         stalled: Some(instances.stalled).filter(|time| !time.is_zero()),
         leader,
         average,
-        predicted_wait: backlog.predicted_wait(average, instances),
-        timings,
+        predicted_wait: load.predicted_wait(&[]),
+        load,
+        timings: timings.reported,
     })
-}
-
-/// Reads the sum and the count of the last measurement, which are nil if there was none.
-fn parse_measurement(reply: Value) -> Option<TaskTiming> {
-    let values = list(reply)?;
-    let number = |index: usize| values.get(index).and_then(unsigned).unwrap_or(0);
-    Some(TaskTiming { sum_ms: number(0), count: number(1) })
 }
 
 #[cfg(test)]
@@ -305,7 +332,8 @@ mod tests {
             delayed_sets: Vec::new(),
         };
         let backlog = parse_backlog(Value::Array(vec![Value::Int(0), Value::Int(0)])).expect("a backlog");
-        let found = parse(&store("queue"), &backlog, replies, None).expect("replies that fit");
+        let found =
+            parse(&store("queue"), &Registry::default(), &backlog, replies, None).expect("replies that fit");
         assert_eq!((found.length, found.pending, found.oldest, found.dead_letters), (0, 0, None, 0));
         assert!(!found.has_group);
         assert_eq!((found.delayed, found.next_due, found.instances, found.leader), (0, None, 0, None));
@@ -334,7 +362,8 @@ mod tests {
             delayed_sets: Vec::new(),
         };
         let backlog = parse_backlog(Value::Array([8, 1, 10_000].map(Value::Int).into())).expect("a backlog");
-        let found = parse(&store("queue"), &backlog, replies, None).expect("replies that fit");
+        let found =
+            parse(&store("queue"), &Registry::default(), &backlog, replies, None).expect("replies that fit");
         assert_eq!((found.failing, found.dead_letters), (3, 2));
         assert_eq!(found.average, Duration::from_millis(100));
         assert_eq!(found.predicted_wait, Duration::from_millis(200));

@@ -13,7 +13,7 @@ use crate::base::Instant;
 use crate::runner::diagnosis::of_queue;
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 use crate::runner::error::Error;
-use crate::runner::model::{QueueSnapshots, note_if_idle};
+use crate::runner::model::{QueueSnapshots, relate_queues};
 use crate::runner::worker::instance::Instance;
 
 /// How many queues that only other processes name get series. Any producer can add a queue.
@@ -65,7 +65,7 @@ impl TaskRunner {
             Err(error) => vec![Err(error); queues.len()],
         };
         let mut queues = queues.iter().map(|queue| queue.name.to_string()).zip(read).collect();
-        note_if_idle(&mut queues);
+        relate_queues(&mut queues);
         queues
     }
 }

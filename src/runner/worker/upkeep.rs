@@ -4,13 +4,13 @@
 //! - Each queue's `tr-heartbeat` does the [`queue_chores`].
 //! - `tr-listen` wakes a chore as soon as a notification arrives, and the [`poll`] makes up for lost ones.
 //!
-//! A *chore* is a function that returns when to run it next. A notification on its *topic* runs it earlier. The *capacity*
-//! is the number of workers that the leader has decided on for each instance. A *Go instance* runs the Go TaskRunner, which
-//! can share a group with this crate.
+//! A *chore* is a function that returns when to run it next. A notification on its *topic* runs it earlier. A *Go
+//! instance* runs the Go TaskRunner, which can share a group with this crate.
 //!
 //! This part calls `holding` for heartbeats, and `running` to resize the pool. It never fetches or settles an entry. The other
 //! parts only report events to its [`state`].
 
+mod capacity;
 pub(crate) mod history;
 mod leader_check;
 mod limits;
@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use crossbeam_channel::never;
 
+use self::capacity::KnownCapacity;
 use self::history::{RECORD_RUNS_EVERY, record_runs};
 use self::leader_check::LeaderCheck;
 use self::overdue::end_overdue_tasks;
@@ -32,24 +33,18 @@ use self::poll::PollState;
 use self::records::maintain_records;
 use super::instance::Instance;
 use super::instance::queue::all_of;
-use super::running::resize_pool;
-use crate::base::text::counted;
 use crate::base::{Instant, log};
 use crate::election::{self, Event};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
-use crate::runner::store::{
-    BoundedConnection, CapacityDecision, Notification, Subscriber, Topic, unless_polled,
-};
+use crate::runner::store::{BoundedConnection, Notification, Subscriber, Topic};
 
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);
 /// How often to check whether a connection was interrupted, after which the schedules are declared again.
 const CHECK_INTERRUPTIONS_EVERY: Duration = Duration::from_secs(1);
 const REPORT_TIMINGS_EVERY: Duration = Duration::from_secs(1);
-/// How often the capacity is read, in case a message was missed.
-const READ_CAPACITY_EVERY: Duration = Duration::from_secs(5);
 /// How often to check whether a Go instance leads.
 const CHECK_LEADER_EVERY: Duration = Duration::from_secs(1);
 /// How often to warn that a Go instance leads.
@@ -62,8 +57,7 @@ struct InstanceChores<'a> {
     instance: &'a Arc<Instance>,
     connection: &'a mut BoundedConnection,
     poll: PollState,
-    /// The last decision of a leader that was applied here.
-    applied: Option<CapacityDecision>,
+    capacity: KnownCapacity,
     declared: Option<LastDeclaration>,
     leader_check: LeaderCheck,
 }
@@ -83,7 +77,9 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
     // Each chore has the time of its first run, and returns that of its next.
     let chores = vec![
         chore(now, |state| Ok(state.poll.run(state.instance, state.connection)?)),
-        chore(now, |state| Ok(state.apply_capacity()?)).woken_by(Topic::CapacityChanged),
+        chore(now, |state| Ok(state.capacity.read(state.instance, state.connection)?))
+            .woken_by(Topic::CapacityChanged),
+        chore(now, |state| Ok(state.capacity.check_leader(state.instance, &state.leader_check)?)),
         chore(now, |state| Ok(state.declare_schedules()?)),
         chore(now, |state| Ok(state.instance.schedule_watch.run(state.connection))),
         chore(now + REPORT_TIMINGS_EVERY, |state| {
@@ -107,7 +103,7 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
         instance,
         connection,
         poll: PollState::default(),
-        applied: None,
+        capacity: KnownCapacity::default(),
         declared: None,
         leader_check: LeaderCheck::default(),
     };
@@ -216,38 +212,6 @@ impl InstanceChores<'_> {
             *declared = Some(LastDeclaration { at: now, interruptions });
         }
         Ok(now + CHECK_INTERRUPTIONS_EVERY)
-    }
-
-    /// Reads the leader's last decision about the number of workers, and resizes the pool if the decision is new and the
-    /// instance is not stopping. Returns when to read again.
-    ///
-    /// Without a decision the pool stays as it is. A decision without a number restores the configured number.
-    fn apply_capacity(&mut self) -> Result<Instant, Error> {
-        let Self { instance, connection, applied, .. } = self;
-        let decision = instance.store.session(connection).capacity().read()?;
-        // Except on a cluster, the poll wakes this chore after a change, so the interval is much longer.
-        let next = Instant::now() + unless_polled(&instance.store, READ_CAPACITY_EVERY);
-
-        let is_new = |decision: &CapacityDecision| applied.is_none_or(|applied| decision.replaces(&applied));
-        let Some(decision) = decision.filter(is_new) else { return Ok(next) };
-        if instance.stopping.is_set() {
-            return Ok(next);
-        }
-
-        let settings = &instance.settings;
-        let workers =
-            decision.workers.map_or(settings.workers, |workers| workers.clamp(1, settings.max_workers()));
-        log::debug!("{}, as the leader with token {} decided", counted(workers, "worker"), decision.token);
-
-        match resize_pool(instance, workers) {
-            Ok(()) => *applied = Some(decision),
-            Err(error) => {
-                instance.report_unless(&instance.exiting, error);
-                // The decision still counts as new, so the next run tries again.
-                return Ok(Instant::now() + READ_CAPACITY_EVERY);
-            }
-        }
-        Ok(next)
     }
 }
 

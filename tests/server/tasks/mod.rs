@@ -35,6 +35,7 @@ mod model;
 mod monitor;
 mod outages;
 mod periodic;
+mod predictions;
 mod queue_commands;
 mod queue_options;
 mod queues;

@@ -51,6 +51,7 @@ pub(super) fn idle() -> QueueSnapshot {
         leader: None,
         average: 2 * SECOND,
         predicted_wait: Duration::ZERO,
+        load: Default::default(),
         timings: BTreeMap::new(),
     };
     let details = QueueDetails { now: Some(ago(0)), ..QueueDetails::default() };

@@ -15,10 +15,13 @@ fn a_decision_is_published_when_it_changes_whatever_stands_there() {
     let mut leader = Leader::with_policy(&server, Some(Box::new(policy))).holds(&server);
     let token = leader.leadership.token().to_string();
     let mut published = PublishedCapacity::default();
-    let mut decide = |workers: u32| {
-        wanted.store(workers, std::sync::atomic::Ordering::SeqCst);
-        answered(leader.with(|term| capacity::decide(term, Duration::ZERO, &mut published).map(drop)))
-    };
+    let mut decide =
+        |workers: u32| {
+            wanted.store(workers, std::sync::atomic::Ordering::SeqCst);
+            answered(leader.with(|term| {
+                capacity::decide(term, &mut CollectedTimings::default(), &mut published).map(drop)
+            }))
+        };
     let stored = || {
         let values = server.command(&["HMGET", CAPACITY, "token", "sequence", "workers"]);
         values.list().iter().map(|value| value.text().to_owned()).collect::<Vec<_>>()
@@ -51,7 +54,7 @@ fn of_one_term_no_decision_is_published_after_a_later_one_nor_twice() {
     let mut published = PublishedCapacity::default();
     let mut decide = || {
         leader.with(|term| {
-            let decided = capacity::decide(term, Duration::ZERO, &mut published);
+            let decided = capacity::decide(term, &mut CollectedTimings::default(), &mut published);
             decided.expect("it leads");
         });
     };
@@ -76,7 +79,7 @@ fn a_leader_without_a_policy_takes_back_once_what_an_earlier_one_decided() {
     let token = leader.leadership.token().to_string();
     let mut decide = |published: &mut PublishedCapacity| {
         leader.with(|term| {
-            capacity::decide(term, Duration::ZERO, published).expect("it leads");
+            capacity::decide(term, &mut CollectedTimings::default(), published).expect("it leads");
         });
     };
     let stored = || {

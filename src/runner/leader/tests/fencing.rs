@@ -29,7 +29,7 @@ fn what_a_leader_without_the_lease_or_with_an_old_token_sends_changes_nothing() 
         assert_eq!(leader.measure(&mut CollectedTimings::default()), None, "{loss:?}");
         let outcomes = leader.with(|term| {
             let mut published = PublishedCapacity::default();
-            let decided = capacity::decide(term, Duration::ZERO, &mut published);
+            let decided = capacity::decide(term, &mut CollectedTimings::default(), &mut published);
             let deleted = term.session.consumer_group().delete_idle_consumers(&term.fence, Duration::ZERO);
             let moved = move_retries(term);
             let dropped = term.fence.eval(DELETE_TIMINGS, &[METRICS, METRICS]);

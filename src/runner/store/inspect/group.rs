@@ -8,7 +8,7 @@ use super::queue::{InspectedQueue, InspectionStore};
 use crate::base::log;
 use crate::election::Leader;
 use crate::runner::error::Error;
-use crate::runner::model::{InstanceInfo, QueueInfo, QueueSnapshots, TaskQuery, TaskState};
+use crate::runner::model::{InstanceInfo, QueueInfo, QueueSnapshots, TaskQuery, TaskState, predict_together};
 use crate::runner::settings::Queue;
 use crate::runner::store::{Registry, Session};
 
@@ -59,6 +59,7 @@ impl InspectionStore<'_> {
             })?;
             infos.push(QueueInfo { name, stats });
         }
+        predict_together(infos.iter_mut().map(|info| &mut info.stats));
         Ok(infos)
     }
 

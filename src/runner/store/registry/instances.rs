@@ -10,6 +10,7 @@ use redis::{Cmd, Value, cmd};
 use crate::base::millis;
 use crate::redis::CallError;
 use crate::runner::error::Error;
+use crate::runner::settings::Settings;
 use crate::runner::store::keys::replication;
 use crate::runner::store::locks::UNLOCK;
 use crate::runner::store::reply::{malformed, text, time_and_hash};
@@ -60,7 +61,20 @@ pub(crate) struct InstanceRecord {
 }
 
 impl InstanceRecord {
-    fn serves(&self, store: &QueueStore) -> bool {
+    /// What an instance with these settings and this main queue records at its start, apart from its host.
+    pub(crate) fn configured(id: &str, main: &QueueStore, settings: &Settings) -> Self {
+        let served = settings.queues().filter(|queue| queue.weight > 0);
+        Self {
+            id: id.to_owned(),
+            workers: settings.workers,
+            host: String::new(),
+            stream: Some(main.keys.stream.clone()),
+            served: served.flat_map(|queue| main.sibling(queue)).map(|store| store.keys.stream).collect(),
+            stalled: Duration::ZERO,
+        }
+    }
+
+    pub(in crate::runner::store) fn serves(&self, store: &QueueStore) -> bool {
         if self.served.is_empty() {
             // An older release serves the group's own queue, or one that was chosen with `Queue::new`.
             return store.may_have_older_leader();
@@ -141,7 +155,7 @@ pub(crate) struct InstanceStore<'a> {
 
 impl InstanceStore<'_> {
     /// The records of the live instances. Go instances have none.
-    pub(in crate::runner::store) fn read(&mut self) -> Result<Vec<InstanceRecord>, Error> {
+    pub(crate) fn read(&mut self) -> Result<Vec<InstanceRecord>, Error> {
         let keys = self.session.keys;
         let failed = |error| Error::call(format!("count the instances in {:?}", keys.instances), error);
         let replies = self.session.connection.send_all(&keys.instances, instances_commands(keys));

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::base::{from_unix_ms, millis};
-use crate::runner::model::Retention;
+use crate::runner::model::{Retention, WorkerShare};
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::store::reply::{array, pairs, text};
 
@@ -49,6 +49,9 @@ struct RegisteredOptions {
     /// If finished tasks are kept: for at most how many ms, and at most how many.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     finished: Option<(Option<u64>, Option<u64>)>,
+    /// Left out if it is the default. Instances may differ in it, and then overwrite each other's.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    share: Option<WorkerShare>,
 }
 
 impl Registry {
@@ -87,6 +90,15 @@ impl Registry {
     /// Whether any runner serves the queue, or once did.
     pub(crate) fn was_served(&self, name: &str) -> bool {
         self.queues.get(name).is_some_and(|queue| queue.options.is_some())
+    }
+
+    /// A queue's weight, priority and cap, as a runner last registered them.
+    pub(crate) fn share(&self, name: &str) -> WorkerShare {
+        self.queues.get(name).and_then(|queue| queue.options.as_ref()?.share).unwrap_or_default()
+    }
+
+    pub(crate) fn has_several_queues(&self) -> bool {
+        self.queues.len() > 1
     }
 
     /// By the server's clock.
@@ -158,7 +170,13 @@ impl RegisteredQueue {
 }
 
 impl RegisteredOptions {
-    fn new(queue: &Queue, dead_letters: Retention) -> Self {
+    fn new(queue: &Queue, settings: &Settings) -> Self {
+        let dead_letters = settings.retention;
+        let share = WorkerShare {
+            weight: queue.weight,
+            is_strict: settings.is_strict,
+            max_workers: queue.max_workers,
+        };
         Self {
             delete_on_ack: queue.delete_on_ack,
             reclaim_delay_ms: millis(queue.reclaim_delay),
@@ -167,6 +185,7 @@ impl RegisteredOptions {
             spares_format_1: dead_letters.spares_format_1,
             results: queue.results.clone(),
             finished: queue.finished.map(|finished| (finished.max_age.map(millis), finished.max_count)),
+            share: (share != WorkerShare::default()).then_some(share),
         }
     }
 }
@@ -182,7 +201,7 @@ pub(crate) fn registration<'a>(
     let configured = settings.queues().enumerate().map(|(index, queue)| {
         let is_served = queue.weight > 0;
         let is_main = index == 0 && is_served && queue.may_have_older_leader(group);
-        let options = is_served.then(|| json!(RegisteredOptions::new(queue, settings.retention)).to_string());
+        let options = is_served.then(|| json!(RegisteredOptions::new(queue, settings)).to_string());
         json!([queue.name_in(group), is_main, options.unwrap_or_default()])
     });
     serde_json::Value::from_iter(configured.chain(others.map(name_only))).to_string()

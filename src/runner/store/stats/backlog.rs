@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use redis::{Cmd, Value};
 
-use crate::runner::model::predicted_wait;
-use crate::runner::store::registry::instances::InstanceCount;
+use crate::runner::model::QueueLoad;
+use crate::runner::store::registry::instances::{InstanceCount, InstanceRecord};
 use crate::runner::store::reply::{list, text, unsigned};
-use crate::runner::store::{QueueKeys, Script, script};
+use crate::runner::store::{QueueKeys, QueueStore, Registry, Script, script};
 
 const BACKLOG: Script = script!("stats/read_backlog");
 
@@ -52,13 +52,29 @@ impl Backlog {
         self.fetched.saturating_sub(self.unhandled)
     }
 
-    /// How long a new task will wait. The average only covers runs that have ended, so it cannot show hung or absent
-    /// workers. The ages of the waiting and running tasks do.
-    pub(crate) fn predicted_wait(&self, average: Duration, instances: InstanceCount) -> Duration {
+    /// The load of the queue `store`, taken to be neither paused nor limited. `instances` are all those of the group.
+    pub(crate) fn load(
+        &self,
+        store: &QueueStore,
+        registry: &Registry,
+        instances: &[InstanceRecord],
+        average: Duration,
+    ) -> QueueLoad {
+        let serving = instances.iter().filter(|instance| instance.serves(store));
         // Without a consumer group the queue is new, and a short wait for its first instance is no delay.
-        let waited = self.longest_wait.filter(|age| self.has_group || *age > FIRST_START).unwrap_or_default();
-        let ahead = self.length.saturating_sub(self.unhandled);
-        predicted_wait(average, ahead, instances.queue_workers).max(waited).max(instances.stalled)
+        let waited = self.longest_wait.filter(|age| self.has_group || *age > FIRST_START);
+        QueueLoad {
+            name: store.name.to_string(),
+            is_paused: false,
+            waiting: self.length.saturating_sub(self.fetched),
+            running: self.running(),
+            average,
+            waited: waited.unwrap_or_default(),
+            stalled: InstanceCount::of(store, instances).stalled,
+            pools: serving.map(|instance| (instance.id.clone(), instance.workers)).collect(),
+            share: registry.share(&store.name),
+            limits: Vec::new(),
+        }
     }
 }
 

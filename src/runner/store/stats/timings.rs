@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 
 use crate::base::millis;
 use crate::runner::error::{Error, ErrorKind};
@@ -71,12 +71,51 @@ pub(crate) struct TimingField {
     pub(crate) value: Option<u64>,
 }
 
+/// The timings that any client can read.
+pub(crate) struct StoredTimings {
+    /// Each task's runs since the last measurement.
+    pub(crate) reported: BTreeMap<String, TaskTiming>,
+    last_measurement: TaskTiming,
+}
+
+impl StoredTimings {
+    /// The average run time, over the last measurement and all runs since.
+    pub(crate) fn average(&self) -> Duration {
+        self.reported.values().fold(self.last_measurement, TaskTiming::add).average()
+    }
+
+    pub(super) fn commands(keys: &QueueKeys) -> Vec<Cmd> {
+        vec![
+            cmd("HGETALL").arg(&keys.metrics).take(),
+            cmd("HMGET").arg(beside(&keys.metrics, "last")).arg("sum_ms").arg("count").take(),
+        ]
+    }
+
+    /// Reads the replies to [`commands`](Self::commands).
+    pub(super) fn parse(keys: &QueueKeys, replies: Vec<Value>) -> Option<Self> {
+        let [reported, last] = <[Value; 2]>::try_from(replies).ok()?;
+        // Both are nil before the first measurement.
+        let last = list(last)?;
+        let number = |index: usize| last.get(index).and_then(unsigned).unwrap_or(0);
+        let last_measurement = TaskTiming { sum_ms: number(0), count: number(1) };
+        Some(Self { reported: parse_timings(keys, reported)?, last_measurement })
+    }
+}
+
 /// The timings of the group's tasks.
 pub(crate) struct TimingStore<'a> {
     pub(in crate::runner::store) session: Session<'a>,
 }
 
 impl TimingStore<'_> {
+    pub(crate) fn read(&mut self) -> Result<StoredTimings, Error> {
+        let keys = self.session.keys;
+        let failed = |error| Error::call(format!("read the timings in {:?}", keys.metrics), error);
+        let replies = self.session.connection.send_all(&keys.metrics, StoredTimings::commands(keys));
+        let replies = Result::from_iter(replies).map_err(failed)?;
+        StoredTimings::parse(keys, replies).ok_or_else(|| failed(malformed()))
+    }
+
     /// Adds a report, unless this reporter's `number` has arrived before. Returns the amounts that the server has refused.
     ///
     /// Each reporter numbers its reports, so that one which is repeated after a lost reply counts only once.
@@ -219,7 +258,7 @@ impl TimingCollection {
 }
 
 /// Reads the timings by task. Fields that are not numbers were written by somebody else, and are ignored.
-pub(super) fn parse_timings(keys: &QueueKeys, metrics: Value) -> Option<BTreeMap<String, TaskTiming>> {
+fn parse_timings(keys: &QueueKeys, metrics: Value) -> Option<BTreeMap<String, TaskTiming>> {
     let mut timings = BTreeMap::<String, TaskTiming>::new();
     for (field, value) in pairs(metrics)? {
         let (Some(field), Some(number)) = (text(&field), unsigned(&value)) else { continue };
