@@ -6,6 +6,7 @@ mod start;
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde::Serialize;
@@ -17,7 +18,7 @@ use super::client::{
 };
 use super::error::Error;
 use super::leader::term::CapacityPolicy;
-use super::model::{AnyTask, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Task};
+use super::model::{AnyTask, Autoscale, FailedTask, FailedTaskCallback, Load, Measurement, Retention, Task};
 use super::settings::{Queue, Settings};
 use super::shared::callbacks::EventCallbacks;
 use super::worker::running::handler::Handler;
@@ -206,7 +207,7 @@ impl Builder {
         self
     }
 
-    /// How many tasks run at once, each on a thread of its own. The leader can [decide otherwise](Self::capacity).
+    /// How many tasks run at once, each on a thread of its own. The leader can [decide otherwise](Self::autoscale).
     ///
     /// Defaults to 10.
     pub fn workers(mut self, workers: u32) -> Self {
@@ -216,7 +217,7 @@ impl Builder {
 
     /// The most workers that this instance runs, whatever the leader decides.
     ///
-    /// Defaults to [`workers`](Self::workers).
+    /// Defaults to [`workers`](Self::workers), or to the maximum of [`autoscale`](Self::autoscale).
     pub fn max_workers(mut self, workers: u32) -> Self {
         self.settings.max_workers = Some(workers);
         self
@@ -409,11 +410,41 @@ impl Builder {
         self
     }
 
-    /// Lets the leader decide how many workers each instance runs. All instances apply the decision at once, each up to
-    /// its [`max_workers`](Self::max_workers).
+    /// Lets the leader size each instance's pool within `workers`, so that tasks start within `target_wait`.
+    ///
+    /// The group needs its busy workers, and enough more to start the waiting tasks within half the target. It runs the
+    /// highest need of the last twelve decisions, so by default it grows within 5 s and shrinks after a minute. No task is
+    /// interrupted. For a target below 10 s, set [`decide_every`](Self::decide_every) to half of it.
+    ///
+    /// Set it on every instance, since any of them can lead. Until a leader decides, an instance runs
+    /// [`workers`](Self::workers), or the nearest number in the range. The [guide](crate::guide::workers#scaling-with-the-load)
+    /// has the details.
+    ///
+    /// [`start`](Self::start) refuses a range that is empty or not within 1 to 10,000, a target of zero, and a
+    /// [`capacity`](Self::capacity) policy beside it.
+    ///
+    /// Defaults to a fixed pool.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::TaskRunner;
+    ///
+    /// let builder = TaskRunner::builder("redis://127.0.0.1/", "shop").autoscale(2..=32, Duration::from_secs(10));
+    /// ```
+    pub fn autoscale(mut self, workers: RangeInclusive<u32>, target_wait: Duration) -> Self {
+        self.settings.autoscale = Some(Autoscale { workers, target_wait });
+        self
+    }
+
+    /// Decides by your own rule how many workers each instance runs. To follow the load, use [`autoscale`](Self::autoscale)
+    /// instead. The leader calls the policy, and all instances apply its result at once, each up to its
+    /// [`max_workers`](Self::max_workers).
     ///
     /// Give either all instances of a group a policy, or none of them: a leader without a policy withdraws an earlier
-    /// leader's decision, and each instance runs its own [number](Self::workers) of workers again.
+    /// leader's decision, and each instance runs its own [number](Self::workers) of workers again. They also do so while a Go
+    /// instance leads.
     ///
     /// The policy runs on its own thread, and the last decision stands until it returns. A call that takes more than
     /// 5 s is reported to the log and [`on_error`](Self::on_error).

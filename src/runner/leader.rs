@@ -31,6 +31,7 @@
 //! - **Deletions.** One script selects and deletes. It skips consumers that have pending tasks.
 //! - **Migration.** One script moves each batch. On a cluster, batches are numbered, and the target ignores repeats.
 
+mod autoscale;
 mod backlog;
 mod cancellations;
 mod capacity;
@@ -54,6 +55,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{iter, thread};
 
+use self::autoscale::AutoscaleChore;
 use self::capacity::PublishedCapacity;
 use self::delayed::DelayedScheduler;
 use self::migrator::Migrator;
@@ -138,6 +140,7 @@ impl Chores {
             reporter: TimingReporter::new(format!("{}:{}", id.as_str(), leadership.token())),
             collected: CollectedTimings::default(),
             published: PublishedCapacity::default(),
+            autoscale: self.settings.autoscale.clone().map(AutoscaleChore::new),
             migrator: Migrator::default(),
         };
 
@@ -169,6 +172,7 @@ struct TermState<'a, 'scope, 'env> {
     reporter: TimingReporter,
     collected: CollectedTimings,
     published: PublishedCapacity,
+    autoscale: Option<AutoscaleChore>,
     migrator: Migrator,
 }
 
@@ -204,7 +208,11 @@ impl TermState<'_, '_, '_> {
     }
 
     fn decide_capacity(&mut self) -> Result<Instant, ChoreError> {
-        capacity::decide(&mut self.main.term, &mut self.collected, &mut self.published)
+        let term = &mut self.main.term;
+        match &mut self.autoscale {
+            Some(autoscale) => autoscale.run(term, &self.collected, &mut self.published),
+            None => capacity::decide(term, &mut self.collected, &mut self.published),
+        }
     }
 
     fn measure(&mut self) -> Result<Instant, ChoreError> {

@@ -2,6 +2,7 @@
 //!
 //! Nothing here does I/O, reads a clock or starts a thread.
 
+mod autoscale;
 mod counts;
 mod ending;
 mod entry;
@@ -46,6 +47,7 @@ pub use summary::{DeadLetterCause, DeadLetterSummary};
 pub use task::{AnyTask, FailedTask, Task};
 pub use workflow::{BatchInfo, Completion, Progress};
 
+pub(crate) use autoscale::{Autoscale, Autoscaler, Observation, Scaling};
 pub(crate) use counts::{COUNTS_FIELD, Counts, MAX_ERROR_CHARS, stored_error};
 pub(crate) use ending::Ending;
 pub(crate) use entry::{Entry, ReturnedEntry};

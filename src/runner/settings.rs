@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::error::Error;
-use super::model::{DEFAULT_HUNG_AFTER, Retention};
+use super::model::{Autoscale, DEFAULT_HUNG_AFTER, Retention};
 use crate::election::model::names::warn_if_odd;
 
 /// A queue: the stream that has its tasks, and how it is used. All instances that serve it need the same reclaim delay
@@ -228,6 +228,7 @@ pub(crate) struct Settings {
     pub(crate) host: Option<String>,
     pub(crate) workers: u32,
     pub(crate) max_workers: Option<u32>,
+    pub(crate) autoscale: Option<Autoscale>,
     pub(crate) fetchers: u32,
     /// `None` follows the round trip.
     pub(crate) batch: Option<u32>,
@@ -253,6 +254,7 @@ impl Default for Settings {
             host: None,
             workers: 10,
             max_workers: None,
+            autoscale: None,
             fetchers: 1,
             batch: None,
             block: Duration::from_secs(5),
@@ -291,6 +293,34 @@ impl Settings {
 
     pub(crate) fn largest_batch(&self) -> u32 {
         self.batch_for(Duration::MAX)
+    }
+
+    /// Checks the options of `autoscale`, if it is set, and brings `workers` and `max_workers` into its range.
+    pub(crate) fn fit_to_autoscale(&mut self) -> Result<(), Error> {
+        let Some(Autoscale { workers, target_wait }) = &self.autoscale else { return Ok(()) };
+        let min = *workers.start();
+        if workers.is_empty() {
+            return Err(Error::options(format!(
+                "autoscale's range ({workers:?}) is empty; put the minimum first"
+            )));
+        }
+        check_number("autoscale's minimum", min, MAX_THREADS)?;
+        check_number("autoscale's maximum", *workers.end(), MAX_THREADS)?;
+        if target_wait.is_zero() {
+            return Err(Error::options(
+                "autoscale's target wait is zero; say how long a task may wait, such as 10 s",
+            ));
+        }
+
+        let max = self.max_workers.unwrap_or(u32::MAX).min(*workers.end());
+        if max < min {
+            return Err(Error::options(format!(
+                "max_workers ({max}) must not be less than autoscale's minimum ({min})"
+            )));
+        }
+        self.max_workers = Some(max);
+        self.workers = self.workers.clamp(min, max);
+        Ok(())
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {
@@ -387,6 +417,10 @@ impl Settings {
             true => Ok(()),
             false => Err(Error::options("every queue has weight 0; add one to serve, or use a Client")),
         }
+    }
+
+    pub(crate) fn min_workers(&self) -> u32 {
+        self.autoscale.as_ref().map_or(1, |autoscale| *autoscale.workers.start())
     }
 
     pub(crate) fn max_workers(&self) -> u32 {

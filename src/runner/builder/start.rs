@@ -100,6 +100,12 @@ impl Builder {
         for warning in self.setters.warnings() {
             crate::base::log::warn!("group {:?}: {warning}", self.group);
         }
+        if self.settings.autoscale.is_some() && self.policy.is_some() {
+            return Err(Error::options(
+                "autoscale and capacity both decide the number of workers; remove one of them",
+            ));
+        }
+        self.settings.fit_to_autoscale()?;
         self.settings.check()?;
         self.settings.check_connections("max_client_connections")?;
         self.settings.check_queues(&self.group)?;

@@ -21,6 +21,15 @@ impl Client {
         self.with_session(|session| session.stats().read_among_others(leader))
     }
 
+    /// How many workers the leader in these statistics has decided on for each instance. `None` if it has not, or if the
+    /// decision cannot be read.
+    #[cfg(feature = "cli")]
+    pub(crate) fn decided_workers(&self, stats: &Stats) -> Option<u32> {
+        let token = stats.leader.as_ref()?.token?;
+        let decision = self.with_session(|session| session.capacity().read()).ok()??;
+        decision.workers.filter(|_| decision.token == token)
+    }
+
     /// Lists at most `limit` delayed tasks, the one that is due first at the beginning.
     ///
     /// Many or large ones take several calls, each within the [call limit](super::ClientBuilder::call_limit).

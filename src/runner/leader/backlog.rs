@@ -36,6 +36,7 @@ impl GroupBacklog {
 pub(super) enum Purpose {
     Measurement,
     Policy,
+    Autoscale,
 }
 
 /// What one queue adds to a [`GroupBacklog`].
@@ -155,6 +156,9 @@ impl GroupReading {
         }
         if backlog.length > 0 && is_one_of_several && self.purpose != Purpose::Policy {
             load.average = unless_denied(session.stats().read_average())?.unwrap_or(self.average);
+        }
+        if backlog.length > 0 && self.purpose == Purpose::Autoscale {
+            load.limits = unless_denied(session.limits().read_in_force())?;
         }
 
         let length = if load.is_paused && !is_measurement { 0 } else { backlog.length };

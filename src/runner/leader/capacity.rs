@@ -81,7 +81,7 @@ fn read_load(
 }
 
 /// Publishes a number of workers, or `None` to withdraw a decision, unless this leader has published that last.
-fn publish(
+pub(super) fn publish(
     term: &mut LeaderTerm<'_>,
     workers: Option<u32>,
     published: &mut PublishedCapacity,

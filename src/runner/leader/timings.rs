@@ -14,7 +14,7 @@ use super::term::LeaderTerm;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Measurement, TaskTiming};
 use crate::runner::shared::callbacks::CallbackEvent;
-use crate::runner::store::{ChoreError, TimingCollection};
+use crate::runner::store::{ChoreError, StoredTimings, TimingCollection};
 
 /// How many fields that are not numbers are reported.
 const MAX_REPORTED_FIELDS: usize = 100;
@@ -32,6 +32,8 @@ pub(super) struct CollectedTimings {
     reported_fields: BTreeSet<String>,
     /// The average time of a task in the last measurement. `None` until this leader has measured or read one.
     average: Option<Duration>,
+    /// How many runs of each task were in this leader's measurements.
+    measured_runs: BTreeMap<String, u64>,
     backlog: BacklogReader,
 }
 
@@ -49,11 +51,12 @@ pub(super) fn measure(term: &mut LeaderTerm<'_>, collected: &mut CollectedTiming
         collected.average = Some(sum.average());
     }
     if term.chores.has_measurement_callback {
-        collected.call_back(term, timings)?;
+        collected.call_back(term, timings.clone())?;
     }
 
     // From here on the timings are used, even if they cannot be deleted.
     collected.mark_used(&collections, &term.fence.token);
+    add_runs(&mut collected.measured_runs, timings);
     // The same call stores `sum`, from which clients read the average.
     term.session.timings().delete(&term.fence, &collections, sum)?;
     // Those collections are gone now.
@@ -61,18 +64,35 @@ pub(super) fn measure(term: &mut LeaderTerm<'_>, collected: &mut CollectedTiming
     Ok(())
 }
 
+fn add_runs(runs: &mut BTreeMap<String, u64>, timings: BTreeMap<String, TaskTiming>) {
+    for (task, timing) in timings {
+        let total = runs.entry(task).or_default();
+        *total = total.saturating_add(timing.count);
+    }
+}
+
+/// Timings that stay unreadable count as empty, so that the capacity is still decided. A measurement reports the error.
+fn read_stored(term: &mut LeaderTerm<'_>) -> Result<StoredTimings, Error> {
+    match term.session.timings().read() {
+        Err(error) if error.kind() == ErrorKind::Permanent => Ok(StoredTimings::default()),
+        read => read,
+    }
+}
+
 impl CollectedTimings {
+    /// A running total of each task's runs, which measurements do not reset.
+    pub(super) fn ended_runs(&self, term: &mut LeaderTerm<'_>) -> Result<BTreeMap<String, u64>, Error> {
+        let mut runs = self.measured_runs.clone();
+        add_runs(&mut runs, read_stored(term)?.reported);
+        Ok(runs)
+    }
+
     /// The average time of a task, or zero if none is known. A new leader starts from the stored timings.
     pub(super) fn average(&mut self, term: &mut LeaderTerm<'_>) -> Result<Duration, Error> {
         if let Some(average) = self.average {
             return Ok(average);
         }
-        let average = match term.session.timings().read() {
-            Ok(timings) => timings.average(),
-            // That must not stop the capacity policy. A measurement reports what is wrong with the key.
-            Err(error) if error.kind() == ErrorKind::Permanent => Duration::ZERO,
-            Err(error) => return Err(error),
-        };
+        let average = read_stored(term)?.average();
         self.average = Some(average);
         Ok(average)
     }

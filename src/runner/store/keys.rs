@@ -334,6 +334,11 @@ impl QueueKeys {
         format!("taskrunner:{}:retries:wake", self.group)
     }
 
+    /// The capacity as the Go version stores it.
+    pub(super) fn shared_capacity(&self) -> String {
+        format!("taskrunner:{}:worker_tuning_capacity", self.group)
+    }
+
     /// The channel that announces the leader's decisions about the capacity.
     pub(super) fn capacity_channel(&self) -> String {
         format!("{}:wake", self.capacity)

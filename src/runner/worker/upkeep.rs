@@ -79,12 +79,13 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
         chore(now, |state| Ok(state.poll.run(state.instance, state.connection)?)),
         chore(now, |state| Ok(state.capacity.read(state.instance, state.connection)?))
             .woken_by(Topic::CapacityChanged),
-        chore(now, |state| Ok(state.capacity.check_leader(state.instance, &state.leader_check)?)),
+        chore(now, |state| Ok(state.capacity.check_leader(state.instance)?)),
+        chore(now, |state| Ok(state.capacity.follow_go(state.instance, state.connection)?)),
         chore(now, |state| Ok(state.declare_schedules()?)),
         chore(now, |state| Ok(state.instance.schedule_watch.run(state.connection))),
-        chore(now + REPORT_TIMINGS_EVERY, |state| {
+        chore(now + report_interval(instance), |state| {
             report_timings(state.instance, state.connection)?;
-            Ok(Instant::now() + REPORT_TIMINGS_EVERY)
+            Ok(Instant::now() + report_interval(state.instance))
         }),
         chore(now + RECORD_RUNS_EVERY, |state| {
             record_runs(state.instance, state.connection)?;
@@ -212,6 +213,15 @@ impl InstanceChores<'_> {
             *declared = Some(LastDeclaration { at: now, interruptions });
         }
         Ok(now + CHECK_INTERRUPTIONS_EVERY)
+    }
+}
+
+/// How often the timings are reported. Autoscaling counts the runs between two decisions, so it needs several reports in
+/// that time.
+fn report_interval(instance: &Instance) -> Duration {
+    match instance.settings.autoscale {
+        Some(_) => REPORT_TIMINGS_EVERY.min(instance.settings.decide_every / 5),
+        None => REPORT_TIMINGS_EVERY,
     }
 }
 

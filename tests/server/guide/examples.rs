@@ -2,6 +2,7 @@
 
 #[path = "../../../src/guide/examples"]
 pub(crate) mod programs {
+    pub(super) mod autoscale;
     pub(super) mod billing;
     pub(super) mod bulk;
     pub(super) mod callbacks;
@@ -63,6 +64,7 @@ pub(crate) fn run_until(name: &str, url: &str, texts: &[&str]) -> String {
 
 fn run_program(name: &str) -> Result<(), Box<dyn Error>> {
     match name {
+        "autoscale" => programs::autoscale::main(),
         "billing" => programs::billing::main(),
         "bulk" => programs::bulk::main(),
         "callbacks" => programs::callbacks::main(),

@@ -8,7 +8,6 @@ use crossbeam_channel::{Receiver, unbounded};
 use harness::electors::key_of;
 use harness::warnings::warnings;
 use harness::{CAP, eventually, in_own_process, wait_until};
-use taskrunner::election::Elector;
 use taskrunner::runner::{Builder, Load, Stats, TaskRunner};
 
 use super::QueueFixture;
@@ -147,15 +146,6 @@ fn a_decision_lapses_while_go_leads() {
     fixture.server.command(&["DEL", &lease]);
     let _leader = with_workers(&fixture, 10).capacity(|_| 1).start().expect("it starts");
     have_workers(&[&follower], &[1]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_decision_lapses_while_a_plain_elector_leads() {
-    let fixture = QueueFixture::new("elector-leads");
-    let follower = left_with_one_worker(&fixture);
-    let _leader = Elector::builder(fixture.server.url(), fixture.group.as_str()).start().expect("it starts");
-    have_workers(&[&follower], &[10]);
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The task engine on real servers.
 
 mod acl;
+mod autoscale;
 mod bulk;
 mod callbacks;
 mod cancel;

@@ -27,7 +27,10 @@ pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliEr
     if instances.iter().any(|instance| !instance.queues.is_empty()) {
         console.note("only due tasks were moved, because an instance of 9215a0f or later is alive");
     } else if instances.is_empty() && !is_led_by_go {
-        console.note("only due tasks were moved, because no instance is running that could take the others");
+        console.note(
+            "only due tasks were moved, because no instance is running that could take the others; Go \
+             instances count once one of them leads, so if you have any, repeat this in 6 s",
+        );
     }
     for problem in target.inspector.snapshot().map_err(read_error)?.problems() {
         if let Some(queue) = problem.queue.filter(|_| problem.kind == ProblemKind::Stranded) {

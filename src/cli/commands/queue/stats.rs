@@ -16,6 +16,7 @@ use crate::runner::Stats;
 pub(super) fn run(options: &StatsOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     let found = target.client.stats().map_err(read_error)?;
+    let decided = target.client.decided_workers(&found);
     let left = target.client.legacy_queue();
     // A user who may read only this queue still gets its figures.
     let summary = Summary::read(&target, options.stuck_after, console)
@@ -23,12 +24,13 @@ pub(super) fn run(options: &StatsOptions, console: &Console) -> Result<(), CliEr
         .ok();
     if options.target.format == Format::Json {
         console.print([json(&options.target, &found)
+            .field("decided_workers", decided)
             .field("legacy", legacy::json(&left))
             .field("queues", summary.as_ref().map(Summary::queues_json))
             .field("problems", summary.as_ref().map(Summary::problems_json))
             .end()])?;
     } else {
-        console.print(text(&options.target, &found))?;
+        console.print(text(&options.target, &found, decided))?;
         console.print(summary.iter().flat_map(Summary::text))?;
         console
             .print(legacy::notice(&left).iter().flat_map(|line| Layout::of_stdout().paragraph("", line)))?;
@@ -70,7 +72,7 @@ fn json(options: &QueueOptions, found: &Stats) -> JsonObject {
         .field("timings", BTreeMap::from_iter(timings))
 }
 
-fn text(options: &QueueOptions, found: &Stats) -> Vec<String> {
+fn text(options: &QueueOptions, found: &Stats, decided: Option<u32>) -> Vec<String> {
     let group = &options.target.group;
     let leader = match found.leader.as_ref().map(|leader| (&leader.id, leader.token)) {
         None => "nobody".to_owned(),
@@ -113,6 +115,12 @@ fn text(options: &QueueOptions, found: &Stats) -> Vec<String> {
         let average = timing.average().as_secs_f64() * 1e3;
         ("task", format!("{task}: {}, {average:.3} ms on average", counted(timing.count, "time")))
     });
+    if let Some(workers) = decided {
+        fields.push((
+            "capacity",
+            format!("{} per instance, as the leader has decided", counted(workers, "worker")),
+        ));
+    }
     fields.extend((found.outbox > 0).then(|| ("outbox", found.outbox.to_string())));
     fields.extend(timings);
     fields.extend(found.limits.iter().map(|limit| ("limit", limits::text(limit))));

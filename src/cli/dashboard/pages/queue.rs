@@ -24,6 +24,7 @@ struct QueuePage<'a> {
     queue: OpenQueue,
     problems: Vec<ProblemRow>,
     limited_wait: Option<Duration>,
+    decided_workers: Option<u32>,
     /// The slowest first.
     tasks: Vec<TaskHistory>,
     shows_day: bool,
@@ -61,8 +62,19 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let schedules = ScheduleList::read(&queue.client, "")?;
     let mut tasks = history.tasks;
     tasks.sort_by_key(|task| Reverse(task.average));
-    let page =
-        QueuePage { frame, queue, problems, limited_wait, tasks, shows_day, charts, instances, schedules };
+    let decided_workers = queue.client.decided_workers(&queue.stats);
+    let page = QueuePage {
+        frame,
+        queue,
+        problems,
+        limited_wait,
+        decided_workers,
+        tasks,
+        shows_day,
+        charts,
+        instances,
+        schedules,
+    };
     Ok(render("200 OK", &page))
 }
 

@@ -1,13 +1,17 @@
 //! The leader's decision on how many workers each instance runs.
 
+use std::time::Duration;
+
 use redis::{Value, cmd};
 
+use crate::base::millis;
 use crate::base::text::counted;
 use crate::runner::error::Error;
 use crate::runner::store::reply::{int, list, text};
 use crate::runner::store::{ChoreError, ChoreFence, Script, Session, script};
 
 const PUBLISH_CAPACITY: Script = script!("stats/publish_capacity");
+const SHARE_CAPACITY: Script = script!("stats/share_capacity");
 
 /// How many workers each instance runs, as a leader decided and published it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +82,29 @@ impl CapacityStore<'_> {
         };
         let reply = fence.send(&mut self.session, &keys.capacity, &eval, action)?;
         Ok(int(&reply) == Some(1))
+    }
+
+    /// Reads the number of workers in the key that is shared with Go instances, if it has a valid one.
+    pub(crate) fn read_shared(&mut self) -> Result<Option<u32>, Error> {
+        let key = self.session.keys.shared_capacity();
+        let reply = self.session.send(&key, cmd("GET").arg(&key));
+        let reply =
+            reply.map_err(|error| Error::call(format!("read the number of workers in {key:?}"), error))?;
+        Ok(text(&reply).and_then(|workers| workers.parse().ok()))
+    }
+
+    /// Writes the number of workers to that key, which expires after `lasts`.
+    pub(crate) fn share_with_go(
+        &mut self,
+        fence: &ChoreFence<'_>,
+        workers: u32,
+        lasts: Duration,
+    ) -> Result<(), ChoreError> {
+        let key = self.session.keys.shared_capacity();
+        let mut eval = fence.eval(SHARE_CAPACITY, &[&key]);
+        eval.arg(workers).arg(millis(lasts));
+        fence.send(&mut self.session, &key, &eval, || format!("write the number of workers to {key:?}"))?;
+        Ok(())
     }
 }
 

@@ -72,6 +72,7 @@ pub(crate) struct TimingField {
 }
 
 /// The timings that any client can read.
+#[derive(Default)]
 pub(crate) struct StoredTimings {
     /// Each task's runs since the last measurement.
     pub(crate) reported: BTreeMap<String, TaskTiming>,

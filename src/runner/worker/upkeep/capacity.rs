@@ -1,12 +1,11 @@
 //! Applies the *capacity*: the number of workers that the leader has decided on for each instance.
 //!
-//! A decision stands until the next one, also while nobody leads. It *lapses* under a leader that would never replace it: a Go
-//! instance, or an elector that is no task runner.
+//! A decision stands until the next one, also while nobody leads. It *lapses* while a Go instance leads, which would never
+//! replace it.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::leader_check::LeaderCheck;
 use crate::base::text::counted;
 use crate::base::{Instant, log};
 use crate::runner::error::Error;
@@ -25,6 +24,8 @@ const CHECK_LEADER_EVERY: Duration = Duration::from_secs(1);
 pub(super) struct KnownCapacity {
     decision: Option<CapacityDecision>,
     has_lapsed: bool,
+    /// What the present Go leader has decided. Only `autoscale` reads it.
+    from_go: Option<u32>,
     has_warned_of_excess: bool,
 }
 
@@ -49,23 +50,44 @@ impl KnownCapacity {
 
     /// Lets the decision lapse or hold, depending on who leads. It also repeats a resize that has failed. Returns when to check
     /// again.
-    pub(super) fn check_leader(
-        &mut self,
-        instance: &Arc<Instance>,
-        leader_check: &LeaderCheck,
-    ) -> Result<Instant, Error> {
+    pub(super) fn check_leader(&mut self, instance: &Arc<Instance>) -> Result<Instant, Error> {
         if let Some(leader) = instance.elector.status().leader {
-            let is_go = leader.token.is_none();
-            let has_decided = self.decision.is_some_and(|decision| Some(decision.token) == leader.token);
-            self.has_lapsed = is_go || (leader_check.is_no_runner(&leader.id) && !has_decided);
+            // Only a Go leader has no token.
+            self.has_lapsed = leader.token.is_none();
+            if !self.has_lapsed {
+                self.from_go = None;
+            }
         }
         self.apply(instance)?;
         Ok(Instant::now() + CHECK_LEADER_EVERY)
     }
 
+    /// With `autoscale`, reads and applies the decision of a Go leader. Returns when to run again.
+    pub(super) fn follow_go(
+        &mut self,
+        instance: &Arc<Instance>,
+        connection: &mut BoundedConnection,
+    ) -> Result<Instant, Error> {
+        if instance.settings.autoscale.is_none() {
+            return Ok(Instant::NEVER);
+        }
+        // Go writes the key only at a change, and lets it expire. So a missing key changes nothing.
+        if instance.go_leader().is_some()
+            && let Some(workers) = instance.store.session(connection).capacity().read_shared()?
+        {
+            // Until Go decides, the key has the last Rust leader's number.
+            if self.from_go.is_some() || self.decided() != Some(workers) {
+                self.from_go = Some(workers);
+                self.has_lapsed = true;
+                self.apply(instance)?;
+            }
+        }
+        Ok(Instant::now() + instance.settings.decide_every.min(READ_EVERY))
+    }
+
     fn apply(&self, instance: &Arc<Instance>) -> Result<(), Error> {
         let settings = &instance.settings;
-        let workers = self.wanted(settings).clamp(1, settings.max_workers());
+        let workers = self.wanted(settings).clamp(settings.min_workers(), settings.max_workers());
         if workers == instance.pool.target() || instance.stopping.is_set() {
             return Ok(());
         }
@@ -75,7 +97,13 @@ impl KnownCapacity {
 
     /// The number of workers, before this instance's own bounds.
     fn wanted(&self, settings: &Settings) -> u32 {
-        self.decided().filter(|_| !self.has_lapsed).unwrap_or(settings.workers)
+        let decided = self.decided().unwrap_or(settings.workers);
+        match (self.has_lapsed, &settings.autoscale) {
+            (false, _) => decided,
+            (true, None) => settings.workers,
+            // The load may still need the last decision, so a lapse only raises it.
+            (true, Some(_)) => self.from_go.unwrap_or(decided.max(settings.workers)),
+        }
     }
 
     fn decided(&self) -> Option<u32> {

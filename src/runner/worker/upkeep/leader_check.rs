@@ -62,11 +62,6 @@ impl LeaderCheck {
         Ok(next)
     }
 
-    /// Whether this leader has been found to be no task runner.
-    pub(super) fn is_no_runner(&self, leader_id: &str) -> bool {
-        self.leader_id == leader_id && self.misses >= MISSES_TO_WARN
-    }
-
     /// Warns if tasks are waiting that an older leader does not see. Postpones the next check, and for longer after a
     /// warning.
     fn check_older_leader(
@@ -90,8 +85,8 @@ impl LeaderCheck {
 
     /// Notes that the leader has not recorded itself as a task runner, and warns once that has happened [`MISSES_TO_WARN`] times.
     fn count_missing_record(&mut self, instance: &Instance, now: Instant) {
-        self.misses += 1;
-        if self.misses < MISSES_TO_WARN {
+        if self.misses + 1 < MISSES_TO_WARN {
+            self.misses += 1;
             return;
         }
 

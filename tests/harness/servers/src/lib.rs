@@ -7,6 +7,7 @@
 #![cfg_attr(clippy, deny(warnings))]
 
 pub mod cases;
+pub mod loads;
 pub mod prefix;
 pub mod rounds;
 mod uninterrupted;

@@ -1,0 +1,133 @@
+//! The chore of `autoscale`: it observes the group, asks the rule in `model/autoscale.rs`, and publishes and logs the decision.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::backlog::{BacklogReader, Purpose};
+use super::capacity::{PublishedCapacity, publish};
+use super::term::LeaderTerm;
+use super::timings::CollectedTimings;
+use crate::base::text::counted;
+use crate::base::{Instant, log};
+use crate::runner::error::Error;
+use crate::runner::model::{Autoscale, Autoscaler, Observation, Scaling};
+use crate::runner::store::ChoreError;
+
+/// Go instances read the decision about once a minute.
+const SHARED_FOR: Duration = Duration::from_secs(2 * 60);
+const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
+
+/// What autoscaling remembers during one term.
+pub(super) struct AutoscaleChore {
+    options: Autoscale,
+    /// `None` until the earlier leader's decision is read.
+    rule: Option<Autoscaler>,
+    backlog: BacklogReader,
+    last_count: Option<RunCount>,
+    /// The decision in force.
+    workers: Option<u32>,
+    warned_at: Option<Instant>,
+    has_warned_of_sharing: bool,
+}
+
+/// How many runs of each task had ended at one time.
+struct RunCount {
+    at: Instant,
+    runs: BTreeMap<String, u64>,
+}
+
+impl AutoscaleChore {
+    pub(super) fn new(options: Autoscale) -> Self {
+        Self {
+            options,
+            rule: None,
+            backlog: BacklogReader::default(),
+            last_count: None,
+            workers: None,
+            warned_at: None,
+            has_warned_of_sharing: false,
+        }
+    }
+
+    /// Makes one decision. Returns when to run again.
+    pub(super) fn run(
+        &mut self,
+        term: &mut LeaderTerm<'_>,
+        timings: &CollectedTimings,
+        published: &mut PublishedCapacity,
+    ) -> Result<Instant, ChoreError> {
+        if self.rule.is_none() {
+            self.workers = inherited_decision(term)?;
+        }
+        // The rule finds the group's run time by itself, so it gets no average.
+        let queues = self.backlog.read(term, Duration::ZERO, Purpose::Autoscale)?.queues;
+        let throughput = self.throughput(timings.ended_runs(term)?);
+
+        let rule = self.rule.get_or_insert_with(|| Autoscaler::new(self.options.clone(), self.workers));
+        let scaling = rule.decide(&Observation { queues, throughput });
+
+        publish(term, Some(scaling.workers), published)?;
+        self.log(&term.session.keys.group, scaling);
+        self.share_with_go(term, scaling.workers);
+        Ok(Instant::now() + term.chores.settings.decide_every)
+    }
+
+    /// How many runs of each task have ended per second since the last call, given their totals.
+    fn throughput(&mut self, runs: BTreeMap<String, u64>) -> BTreeMap<String, f64> {
+        let mut throughput = BTreeMap::new();
+        if let Some(last) = &self.last_count {
+            let seconds = last.at.elapsed().as_secs_f64();
+            for (task, total) in &runs {
+                let ended = total.saturating_sub(last.runs.get(task).copied().unwrap_or(0));
+                throughput.insert(task.clone(), ended as f64 / seconds);
+            }
+        }
+        self.last_count = Some(RunCount { at: Instant::now(), runs });
+        throughput
+    }
+
+    fn log(&mut self, group: &str, scaling: Scaling) {
+        let workers = counted(scaling.workers, "worker");
+        let load = format!(
+            "{} and {}",
+            counted(scaling.busy, "busy worker"),
+            counted(scaling.waiting, "waiting task")
+        );
+
+        let before = self.workers.replace(scaling.workers);
+        if before != self.workers {
+            let from = before.map(|before| format!(" from {before}")).unwrap_or_default();
+            log::info!("group {group:?}: scaling{from} to {workers} per instance, for {load}");
+        }
+
+        if scaling.is_maximum_too_small && self.warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
+            self.warned_at = Some(Instant::now());
+            log::warn!(
+                "group {group:?}: tasks may wait longer than {:?}, because autoscale's maximum of {workers} per instance \
+                 is too small for {load}; raise it, or add instances",
+                self.options.target_wait,
+            );
+        }
+    }
+
+    /// Renews the key that Go instances read. A failure is only logged, since most groups have none.
+    fn share_with_go(&mut self, term: &mut LeaderTerm<'_>, workers: u32) {
+        let lasts = SHARED_FOR.max(2 * term.chores.settings.decide_every);
+        let shared = term.session.capacity().share_with_go(&term.fence, workers, lasts);
+        if let Err(ChoreError::Failed(error)) = shared
+            && !self.has_warned_of_sharing
+            && !term.chores.exiting.is_set()
+        {
+            self.has_warned_of_sharing = true;
+            log::warn!("{error}; this matters only if the group has Go instances");
+        }
+    }
+}
+
+/// The last decision of a Rust or a Go leader. It is unknown which came later, so the higher one counts.
+fn inherited_decision(term: &mut LeaderTerm<'_>) -> Result<Option<u32>, Error> {
+    let ours = term.session.capacity().read()?.and_then(|decision| decision.workers);
+    // If this key is refused, the write that follows logs it.
+    let shared = term.session.capacity().read_shared().unwrap_or(None);
+    Ok(ours.max(shared))
+}

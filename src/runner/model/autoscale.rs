@@ -1,0 +1,194 @@
+//! The rule of [`autoscale`](crate::runner::Builder::autoscale).
+//!
+//! The group *needs* its busy workers, and enough more to start the waiting tasks within half the target. The other half is
+//! for the time until a decision notices them. The group runs the highest need of the last twelve decisions, so it grows at
+//! once and shrinks late.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use super::wait::QueueLoad;
+
+/// For how many decisions a need counts.
+const WINDOW: usize = 12;
+
+/// The user's options.
+#[derive(Clone, Debug)]
+pub(crate) struct Autoscale {
+    /// For each instance.
+    pub(crate) workers: RangeInclusive<u32>,
+    pub(crate) target_wait: Duration,
+}
+
+/// What the leader sees at one decision.
+#[derive(Debug, Default)]
+pub(crate) struct Observation {
+    pub(crate) queues: Vec<QueueLoad>,
+    /// How many runs of each task have ended per second since the last decision. Empty at a leader's first.
+    pub(crate) throughput: BTreeMap<String, f64>,
+}
+
+/// A decision and its reasons.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Scaling {
+    /// For each instance.
+    pub(crate) workers: u32,
+    /// The group's busy workers.
+    pub(crate) busy: u64,
+    /// The group's tasks that a further worker could start now.
+    pub(crate) waiting: u64,
+    /// Each of the last twelve needs was above the range.
+    pub(crate) is_maximum_too_small: bool,
+}
+
+/// The rule, with the needs that it remembers.
+#[derive(Debug)]
+pub(crate) struct Autoscaler {
+    options: Autoscale,
+    /// For each instance, the oldest first.
+    needs: VecDeque<u32>,
+}
+
+impl Autoscaler {
+    /// An earlier leader's decision counts as the latest need, so a change of leader shrinks nothing.
+    pub(crate) fn new(options: Autoscale, inherited: Option<u32>) -> Self {
+        Self { options, needs: inherited.into_iter().collect() }
+    }
+
+    pub(crate) fn decide(&mut self, seen: &Observation) -> Scaling {
+        let current = self.workers();
+        let demands = Vec::from_iter(seen.queues.iter().map(|queue| Demand::of(queue, current)));
+        let busy = demands.iter().map(|demand| demand.busy).sum();
+
+        // By Little's law. Unlike an average of the runs that have ended, it rises as soon as long tasks occupy the workers.
+        let throughput: f64 = seen.throughput.values().sum();
+        let run_time = if throughput > 0.0 { busy as f64 / throughput } else { f64::INFINITY };
+        let pace = Pace {
+            run_time,
+            within: self.options.target_wait.as_secs_f64() / 2.0,
+            throughput: &seen.throughput,
+        };
+
+        if self.needs.len() == WINDOW {
+            self.needs.pop_front();
+        }
+        self.needs.push_back(highest_need(&demands, &pace, current));
+
+        let too_high = self.needs.iter().filter(|need| *need > self.options.workers.end());
+        Scaling {
+            workers: self.workers(),
+            busy,
+            waiting: demands.iter().map(Demand::startable).sum(),
+            is_maximum_too_small: too_high.count() == WINDOW,
+        }
+    }
+
+    /// The highest recent need, within the range.
+    fn workers(&self) -> u32 {
+        let highest = self.needs.iter().copied().max().unwrap_or(0);
+        highest.clamp(*self.options.workers.start(), *self.options.workers.end())
+    }
+}
+
+/// How fast the group works, and how fast it should. The times are in seconds.
+struct Pace<'a> {
+    run_time: f64,
+    /// Within what time the waiting tasks should start.
+    within: f64,
+    throughput: &'a BTreeMap<String, f64>,
+}
+
+/// One instance's part of the workers that its queues need.
+#[derive(Default)]
+struct InstanceNeed {
+    busy: f64,
+    further: f64,
+    has_late_tasks: bool,
+}
+
+/// Shares each queue's need among the instances that serve it, and returns the largest sum, since all get one number.
+fn highest_need(demands: &[Demand<'_>], pace: &Pace<'_>, current: u32) -> u32 {
+    let mut needs = BTreeMap::<&str, InstanceNeed>::new();
+    for demand in demands {
+        let instances = demand.queue.pools.len() as f64;
+        let further = demand.further_workers(pace);
+        let has_late_tasks = demand.startable() > 0 && demand.queue.waited.as_secs_f64() > pace.within;
+        for id in demand.queue.pools.keys() {
+            let need = needs.entry(id).or_default();
+            need.busy += demand.busy as f64 / instances;
+            need.further += further / instances;
+            need.has_late_tasks |= has_late_tasks;
+        }
+    }
+
+    let workers = needs.values().map(|need| {
+        // Workers that seem idle beside late tasks do not exist: their instance has a lower maximum, is stopping or is dead.
+        let busy = if need.has_late_tasks { need.busy.max(current.into()) } else { need.busy };
+        (busy + need.further).ceil() as u32
+    });
+    workers.max().unwrap_or(0)
+}
+
+/// What one queue asks of the workers.
+struct Demand<'a> {
+    queue: &'a QueueLoad,
+    busy: u64,
+    /// This includes the prefetched tasks.
+    waiting: u64,
+    /// How many further workers could run its tasks: none if it is paused, unserved or at its cap.
+    room: u64,
+}
+
+impl<'a> Demand<'a> {
+    fn of(queue: &'a QueueLoad, current: u32) -> Self {
+        let cap = queue.share.max_workers.unwrap_or(u32::MAX);
+        // An instance's report can be older than the current decision.
+        let workers = queue.pools.values().map(|reported| u64::from(current.max(*reported).min(cap))).sum();
+        let busy = queue.running.min(workers);
+        let prefetched = queue.running - busy;
+
+        let most_workers = u64::from(cap) * queue.pools.len() as u64;
+        let room = if queue.is_paused { 0 } else { most_workers - busy };
+        Self { queue, busy, waiting: queue.waiting.saturating_add(prefetched), room }
+    }
+
+    fn startable(&self) -> u64 {
+        self.waiting.min(self.room)
+    }
+
+    /// How many workers it needs besides the busy ones.
+    fn further_workers(&self, pace: &Pace<'_>) -> f64 {
+        // Another queue's short tasks must not hide this one's long ones.
+        let run_time = pace.run_time.max(self.queue.average.as_secs_f64());
+        // No task needs more than one worker.
+        let per_task = (run_time / pace.within).min(1.0);
+        let workers = self.waiting as f64 * per_task + self.workers_for_limits(pace, per_task);
+        workers.min(self.room as f64)
+    }
+
+    /// The workers for tasks that are held back only because those ahead of them wait for a worker. A limit admits few tasks
+    /// at a time, so the queue's length does not show them.
+    fn workers_for_limits(&self, pace: &Pace<'_>, per_task: f64) -> f64 {
+        let mut workers = 0.0;
+        for limit in &self.queue.limits {
+            let unstarted = limit.admitted.min(self.waiting) as f64;
+            let usable = match limit.period.zip(limit.burst) {
+                Some((period, burst)) => {
+                    // Each key admits one burst, and then waits for it to start.
+                    let keys = (unstarted / f64::from(burst.max(1))).ceil();
+                    let allowed = keys * f64::from(limit.count) / period.as_secs_f64();
+                    let achieved = pace.throughput.get(&limit.task).unwrap_or(&0.0);
+                    (allowed - achieved).max(0.0) * pace.within * per_task
+                }
+                // Each permit keeps one worker busy. Its present task is already counted.
+                None => unstarted * (1.0 - per_task),
+            };
+            workers += usable.min(limit.limited as f64 * per_task);
+        }
+        workers
+    }
+}
+
+#[cfg(test)]
+mod tests;

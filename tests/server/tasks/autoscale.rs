@@ -1,0 +1,219 @@
+//! `autoscale` on real runners. The rule has its own tests, in virtual time.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use crossbeam_channel::unbounded;
+use harness::command_line::queue;
+use harness::dashboard::Dashboard;
+use harness::electors::key_of;
+use harness::warnings::warnings;
+use harness::{CAP, Reply, Server, in_own_process, run, wait_until};
+use taskrunner::runner::{Builder, Context, ErrorKind, Queue, Task, TaskRunner};
+
+use super::capacity::have_workers;
+use super::{on_server_and_cluster, runner_at};
+use crate::guide::examples;
+
+const TARGET: Duration = Duration::from_secs(10);
+/// The key that Go instances read and write.
+const SHARED: &str = "taskrunner:g:worker_tuning_capacity";
+
+/// A runner whose task `hang` lasts until the stop.
+fn scaling(url: &str, workers: RangeInclusive<u32>) -> Builder {
+    runner_at(url).autoscale(workers, TARGET).decide_every(Duration::from_millis(20)).task("hang", hang)
+}
+
+fn hang(context: &Context, (): ()) -> taskrunner::runner::TaskResult {
+    Ok(context.sleep(10 * CAP)?)
+}
+
+fn dispatch(runner: &TaskRunner, task: &str, count: usize) {
+    assert!(runner.client().dispatch_many(task, vec![(); count]).iter().all(Result::is_ok));
+}
+
+/// Waits until the leader has made more decisions than it remembers. Each renews the shared key.
+fn let_it_settle(server: &Server) {
+    for _ in 0..15 {
+        wait_until(|| server.command(&["DEL", SHARED]).int() == 1);
+    }
+}
+
+#[test]
+fn the_pool_grows_for_long_tasks_after_short_ones_keeps_its_busy_workers_and_returns_to_its_minimum() {
+    on_server_and_cluster(|server, url| {
+        let (finish, finishes) = unbounded::<()>();
+        let runner = scaling(url, 2..=50)
+            .measure_every(Duration::from_millis(30))
+            .task("short", |_: &Context, (): ()| anyhow::Ok(()))
+            .task("long", move |_: &Context, (): ()| finishes.recv_timeout(2 * CAP))
+            .start()?;
+        let has_length = |length| wait_until(|| runner.stats().is_ok_and(|stats| stats.length == length));
+        dispatch(&runner, "short", 100);
+        has_length(0);
+        have_workers(&[&runner], &[2]);
+
+        dispatch(&runner, "long", 30);
+        let_it_settle(server);
+        have_workers(&[&runner], &[30]);
+        dispatch(&runner, "short", 1);
+        has_length(30);
+
+        (0..30).try_for_each(|_| finish.send(()))?;
+        have_workers(&[&runner], &[2]);
+        Ok(())
+    });
+}
+
+#[test]
+fn each_instance_keeps_to_its_own_bounds() {
+    let server = Server::start();
+    let leader = scaling(&server.url(), 1..=20).start().expect("it starts");
+    wait_until(|| leader.is_leader());
+    let narrow = scaling(&server.url(), 3..=5).start().expect("it starts");
+    let bounded = scaling(&server.url(), 1..=20).max_workers(4).start().expect("it starts");
+    let plain = runner_at(&server.url()).max_workers(15).task("hang", hang).start().expect("it starts");
+    have_workers(&[&leader, &narrow, &bounded, &plain], &[1, 3, 1, 1]);
+    dispatch(&leader, "hang", 200);
+    have_workers(&[&leader, &narrow, &bounded, &plain], &[20, 5, 4, 15]);
+}
+
+#[test]
+fn a_new_leader_continues_from_the_last_decision_of_rust_or_go() {
+    let ours = ["HSET", "taskrunner:g:capacity", "token", "7", "sequence", "1", "workers", "17"];
+    for earlier in [&ours[..], &["SET", SHARED, "17"]] {
+        let server = Server::start();
+        server.command(earlier);
+        let runner = scaling(&server.url(), 2..=32).decide_every(CAP).start().expect("it starts");
+        // Only this leader gives the key an expiry, and Go needs at least 20 s.
+        wait_until(|| server.command(&["PTTL", SHARED]).int() > 20_000);
+        assert_eq!(server.command(&["GET", SHARED]).text(), "17");
+        have_workers(&[&runner], &[17]);
+    }
+}
+
+#[test]
+fn paused_capped_and_abandoned_queues_get_only_the_workers_that_they_can_use() {
+    let server = Server::start();
+    let gone = runner_at(&server.url()).add_queue("abandoned").start().expect("it starts");
+    wait_until(|| gone.client().inspector().queue_names().is_ok_and(|names| names.len() == 2));
+    gone.client().inspector().pause("queue").and(gone.stop(CAP)).expect("it pauses and stops");
+
+    let builder = scaling(&server.url(), 1..=50).add_queue(Queue::named("capped").max_workers(3));
+    let runner = builder.start().expect("it starts");
+    for queue in ["queue", "abandoned", "capped"].repeat(20) {
+        runner.client().prepare("hang").queue(queue).send(&()).expect("it is dispatched");
+    }
+    let_it_settle(&server);
+    have_workers(&[&runner], &[3]);
+}
+
+#[test]
+fn a_rate_limited_backlog_gets_workers_before_its_tasks_are_admitted() {
+    let server = Server::start();
+    let limited = Task::new("limited").rate_limit(10, Duration::from_secs(1));
+    let runner = scaling(&server.url(), 4..=40).task(limited, hang).start().expect("it starts");
+    have_workers(&[&runner], &[4]);
+    dispatch(&runner, "limited", 1000);
+    have_workers(&[&runner], &[40]);
+    // By the queue's length alone, each decision would have added one worker.
+    let changes = server.command(&["HGET", "taskrunner:g:capacity", "sequence"]);
+    assert!(changes.text().parse::<u32>().expect("a number") < 10, "{changes:?}");
+}
+
+#[test]
+fn only_an_instance_with_autoscale_follows_a_go_leader() {
+    let server = Server::start();
+    server.command(&["SET", &key_of("g"), "GO", "PX", "600000"]);
+    // What a Rust leader has left is no decision of Go's.
+    server.command(&["HSET", "taskrunner:g:capacity", "token", "7", "sequence", "1", "workers", "2"]);
+    server.command(&["SET", SHARED, "2"]);
+    let runner = scaling(&server.url(), 2..=32).start().expect("it starts");
+    let plain = runner_at(&server.url()).max_workers(32).start().expect("it starts");
+    server.executes("get", 20);
+    have_workers(&[&runner, &plain], &[10, 10]);
+
+    for (decided, workers) in [("100", 32), ("1", 2), ("17", 17)] {
+        server.command(&["SET", SHARED, decided]);
+        have_workers(&[&runner, &plain], &[workers, 10]);
+    }
+    for no_decision in [&["SET", SHARED, "many"][..], &["DEL", SHARED]] {
+        server.command(no_decision);
+        server.executes("get", 10);
+        assert_eq!(runner.activity().workers, 17);
+    }
+}
+
+#[test]
+fn a_policy_shares_nothing_with_go() {
+    let server = Server::start();
+    let runner = runner_at(&server.url()).capacity(|_| 3).start().expect("it starts");
+    have_workers(&[&runner], &[3]);
+    runner.stop(CAP).expect("it stops");
+    assert_eq!(server.command(&["EXISTS", SHARED]), Reply::Int(0));
+}
+
+#[test]
+fn a_refusal_of_the_shared_key_and_a_maximum_that_stays_too_small_are_each_logged_once() {
+    in_own_process(|| {
+        let logged = warnings();
+        let server = Server::start();
+        let all_but_shared = ["~g:*", "~{*", "~taskrunner:[^g]*", "~taskrunner:g:[^w]*"];
+        server.command(&[&["ACL", "SETUSER", "default", "resetkeys"], &all_but_shared[..]].concat());
+        let runner = scaling(&server.url(), 1..=3).start().expect("it starts");
+        have_workers(&[&runner], &[1]);
+        dispatch(&runner, "hang", 10);
+        have_workers(&[&runner], &[3]);
+
+        wait_until(|| !logged.with("is too small for 3 busy workers and 7 waiting tasks").is_empty());
+        // Each decision reads four hashes.
+        server.executes("hgetall", 20);
+        runner.health().expect("it is healthy");
+        assert_eq!(logged.with("is too small").len(), 1);
+        assert_eq!(logged.with(SHARED).len(), 1);
+    });
+}
+
+#[test]
+fn queue_stats_and_the_dashboard_show_the_decision_while_its_leader_leads() {
+    let server = Server::start();
+    let runner = scaling(&server.url(), 7..=32).start().expect("it starts");
+    have_workers(&[&runner], &[7]);
+    let stats = |format| {
+        let output = run(&mut queue(&server.url(), &["stats", "--group", "g", "--format", format]));
+        String::from_utf8(output.stdout).expect("UTF-8")
+    };
+    assert!(stats("text").contains("7 workers per instance"));
+    assert!(stats("json").contains(r#""decided_workers":7"#));
+    Dashboard::start(&server.url(), None, &[]).shows("/queue?group=g&queue=queue", &["7 per instance"]);
+
+    runner.stop(CAP).expect("it stops");
+    assert!(stats("json").contains(r#""decided_workers":null"#));
+}
+
+#[test]
+fn invalid_options_are_refused_at_the_start() {
+    let with = |min, max| scaling("redis://127.0.0.1:1", min..=max);
+    for (builder, expected) in [
+        (with(5, 2), "autoscale's range (5..=2) is empty"),
+        (with(0, 2), "autoscale's minimum (0) must be from 1 to 10000"),
+        (with(1, u32::MAX), "autoscale's maximum (4294967295) must be from 1 to 10000"),
+        (with(1, 2).autoscale(1..=2, Duration::ZERO), "autoscale's target wait is zero"),
+        (with(1, 2).capacity(|_| 1), "autoscale and capacity both decide"),
+        (with(4, 8).max_workers(3), "max_workers (3) must not be less than autoscale's minimum (4)"),
+    ] {
+        let error = builder.start().expect_err(expected);
+        assert_eq!(error.kind(), ErrorKind::Permanent);
+        assert!(error.to_string().contains(expected), "{error}");
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_guides_program_logs_that_it_grows_and_shrinks() {
+    let server = Server::start();
+    let program = examples::start("autoscale", &server.url());
+    let is_shrunk =
+        |line: &str| line.contains("scaling from") && line.contains(" to 2 workers per instance, for 0 busy");
+    wait_until(|| program.stderr().lines().any(is_shrunk));
+}
