@@ -210,7 +210,7 @@ impl TermState<'_, '_, '_> {
     fn decide_capacity(&mut self) -> Result<Instant, ChoreError> {
         let term = &mut self.main.term;
         match &mut self.autoscale {
-            Some(autoscale) => autoscale.run(term, &self.collected, &mut self.published),
+            Some(autoscale) => autoscale.run(term, &mut self.collected, &mut self.published),
             None => capacity::decide(term, &mut self.collected, &mut self.published),
         }
     }

@@ -53,18 +53,20 @@ impl AutoscaleChore {
     pub(super) fn run(
         &mut self,
         term: &mut LeaderTerm<'_>,
-        timings: &CollectedTimings,
+        timings: &mut CollectedTimings,
         published: &mut PublishedCapacity,
     ) -> Result<Instant, ChoreError> {
+        let mut inherited_average = None;
         if self.rule.is_none() {
             self.workers = inherited_decision(term)?;
+            inherited_average = Some(timings.average(term)?).filter(|average| !average.is_zero());
         }
         // The rule finds the group's run time by itself, so it gets no average.
         let queues = self.backlog.read(term, Duration::ZERO, Purpose::Autoscale)?.queues;
         let throughput = self.throughput(timings.ended_runs(term)?);
 
         let rule = self.rule.get_or_insert_with(|| Autoscaler::new(self.options.clone(), self.workers));
-        let scaling = rule.decide(&Observation { queues, throughput });
+        let scaling = rule.decide(&Observation { queues, throughput, inherited_average });
 
         publish(term, Some(scaling.workers), published)?;
         self.log(&term.session.keys.group, scaling);

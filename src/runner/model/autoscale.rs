@@ -27,6 +27,8 @@ pub(crate) struct Observation {
     pub(crate) queues: Vec<QueueLoad>,
     /// How many runs of each task have ended per second since the last decision. Empty at a leader's first.
     pub(crate) throughput: BTreeMap<String, f64>,
+    /// The stored average run time, which stands in for the throughput at a leader's first decision.
+    pub(crate) inherited_average: Option<Duration>,
 }
 
 /// A decision and its reasons.
@@ -63,7 +65,11 @@ impl Autoscaler {
 
         // By Little's law. Unlike an average of the runs that have ended, it rises as soon as long tasks occupy the workers.
         let throughput: f64 = seen.throughput.values().sum();
-        let run_time = if throughput > 0.0 { busy as f64 / throughput } else { f64::INFINITY };
+        let run_time = match seen.inherited_average {
+            Some(average) => average.as_secs_f64(),
+            None if throughput > 0.0 => busy as f64 / throughput,
+            None => f64::INFINITY,
+        };
         let pace = Pace {
             run_time,
             within: self.options.target_wait.as_secs_f64() / 2.0,

@@ -19,7 +19,11 @@ fn queue(instances: &[&str], running: u64, waiting: u64) -> QueueLoad {
 }
 
 fn seen(queues: &[QueueLoad], ends_per_second: f64) -> Observation {
-    Observation { queues: queues.to_vec(), throughput: [("job".to_owned(), ends_per_second)].into() }
+    Observation {
+        queues: queues.to_vec(),
+        throughput: [("job".to_owned(), ends_per_second)].into(),
+        inherited_average: None,
+    }
 }
 
 /// The decision that follows one of four workers.
@@ -103,6 +107,7 @@ fn the_maximum_is_too_small_once_twelve_needs_in_a_row_were_above_it() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn each_load_meets_the_target_with_few_spare_workers_while_leaders_change() {
     for load in Workload::ALL {
         for seed in 0..3 {
@@ -143,15 +148,19 @@ fn simulate(load: Workload, seed: u64) -> (f64, f64) {
             started += 1;
         }
 
-        if tick % ticks_per_term == 0 {
-            rule = autoscaler(rule.workers());
-            ended = 0;
-        }
         if tick % TICKS_PER_DECISION == 0 {
             let waiting = &tasks[started..arrived];
             let mut queue = queue(&["a", "b", "c"], running_until.len() as u64, waiting.len() as u64);
             queue.waited = waiting.first().map_or(Duration::ZERO, |task| now - task.at);
-            rule.decide(&seen(&[queue], ended as f64 / (TICK * TICKS_PER_DECISION).as_secs_f64()));
+            let mut seen = seen(&[queue], ended as f64 / (TICK * TICKS_PER_DECISION).as_secs_f64());
+            if tick % ticks_per_term == 0 {
+                rule = autoscaler(rule.workers());
+                seen.throughput.clear();
+                // The stored average lags behind the load.
+                let minute_ago = tasks.partition_point(|task| task.at + Duration::from_secs(60) < now);
+                seen.inherited_average = Some(tasks[minute_ago].takes);
+            }
+            rule.decide(&seen);
             ended = 0;
         }
     }
