@@ -10,6 +10,7 @@ use std::time::Duration;
 use taskrunner::runner::{Client, Context, Schedule, Task, TaskResult, TaskRunner};
 
 const MINUTE: Duration = Duration::from_secs(60);
+/// Write it as `ScheduleInfo::timing` shows it, or every sync sets every schedule.
 const MORNING: &str = "0 8 * * *";
 
 /// Stands for your table of customers and their time zones.
@@ -40,15 +41,20 @@ fn sync_customer(client: &Client, database: &Database, customer: &str) -> TaskRe
 
 /// Collects the customer, queue and timing of each report in Redis.
 fn list_reports(client: &Client, reports: &mut BTreeSet<[String; 3]>) -> TaskResult {
+    let mut result = Ok(());
     for queue in client.inspector().queue_names()? {
-        for schedule in client.for_queue(&queue)?.schedules()? {
+        let schedules = client.for_queue(&queue)?.schedules().unwrap_or_else(|error| {
+            result = Err(error.into());
+            Vec::new()
+        });
+        for schedule in schedules {
             let is_report = schedule.stored && schedule.task == "report";
             if is_report && let Some(customer) = schedule.name.strip_prefix("report:") {
                 reports.insert([customer.into(), queue.clone(), schedule.timing]);
             }
         }
     }
-    Ok(())
+    result
 }
 
 pub(crate) fn sync(context: &Context, database: &Database) -> TaskResult {

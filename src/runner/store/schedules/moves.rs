@@ -11,7 +11,7 @@
 //! schedule is in no queue. It stops until the next client sets it, and then continues from the trace.
 //!
 //! A client that fails after its write in step 3 leaves a stale trace. A new schedule of that name would continue from it, and
-//! repeat occurrences. So each removal deletes the name's traces in all queues.
+//! repeat occurrences. So the removal of a schedule deletes its traces in all queues.
 //!
 //! A trace is `<claim> <done> <version> <paused: 1 or 0> <timing>`.
 
