@@ -20,7 +20,7 @@ format=$(awk '/^[^#]/ { format = $3 } END { print format }' tests/releases.txt)
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
 timing       8  deadlines, takeovers, handovers and stops, measured
-failover    22  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
+failover    25  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 schedules    3  10,000 stored schedules through kills, deploys and edits, and a rollback; needs the git history
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
