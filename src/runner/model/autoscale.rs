@@ -129,7 +129,7 @@ fn highest_need(demands: &[Demand<'_>], pace: &Pace<'_>, current: u32) -> u32 {
     }
 
     let workers = needs.values().map(|need| {
-        // Workers that seem idle beside late tasks do not exist: their instance has a lower maximum, is stopping or is dead.
+        // Workers that seem idle beside late tasks do not exist: their instance has a lower maximum, or is dead.
         let busy = if need.has_late_tasks { need.busy.max(current.into()) } else { need.busy };
         (busy + need.further).ceil() as u32
     });

@@ -79,6 +79,24 @@ fn each_instance_keeps_to_its_own_bounds() {
 }
 
 #[test]
+fn an_instance_that_only_finishes_its_tasks_gets_no_share_of_the_load() {
+    let server = Server::start();
+    let (finish, finishes) = unbounded::<()>();
+    let long = move |_: &Context, (): ()| finishes.recv_timeout(2 * CAP);
+    let old = scaling(&server.url(), 1..=50).task("long", long).start().expect("it starts");
+    dispatch(&old, "long", 12);
+    wait_until(|| old.activity().busy == 12);
+    let new = scaling(&server.url(), 1..=50).start().expect("it starts");
+    have_workers(&[&new], &[6]);
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| old.stop(2 * CAP).expect("it stops"));
+        have_workers(&[&new], &[12]);
+        (0..12).try_for_each(|_| finish.send(())).expect("the tasks wait");
+    });
+}
+
+#[test]
 fn a_new_leader_continues_from_the_last_decision_of_rust_or_go() {
     let ours = ["HSET", "taskrunner:g:capacity", "token", "7", "sequence", "1", "workers", "17"];
     for earlier in [&ours[..], &["SET", SHARED, "17"]] {

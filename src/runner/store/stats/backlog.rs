@@ -60,7 +60,7 @@ impl Backlog {
         instances: &[InstanceRecord],
         average: Duration,
     ) -> QueueLoad {
-        let serving = instances.iter().filter(|instance| instance.serves(store));
+        let serving = instances.iter().filter(|instance| instance.serves(store) && instance.workers > 0);
         // Without a consumer group the queue is new, and a short wait for its first instance is no delay.
         let waited = self.longest_wait.filter(|age| self.has_group || *age > FIRST_START);
         QueueLoad {

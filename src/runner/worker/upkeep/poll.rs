@@ -27,6 +27,7 @@ const RECENTLY_USED: Duration = Duration::from_secs(30);
 pub(super) struct PollState {
     polled_at: Option<Instant>,
     schedules_checked_at: Option<Instant>,
+    has_reported_draining: bool,
     registry: Registry,
     /// For each topic, a text that changes when the topic's data does.
     versions: [String; Topic::ALL.len()],
@@ -50,7 +51,8 @@ impl PollState {
         instance.store.close_surplus_connections();
 
         let due = self.polled_at.map_or(now, |at| at + poll_interval(&instance.store, is_leader));
-        if due > now {
+        let is_draining = is_draining(instance);
+        if due > now && is_draining == self.has_reported_draining {
             return Ok(due.min(now + CHECK_ROLE_EVERY));
         }
 
@@ -69,6 +71,7 @@ impl PollState {
         };
 
         self.polled_at = Some(now);
+        self.has_reported_draining = is_draining;
         if with_schedules {
             self.schedules_checked_at = Some(now);
         }
@@ -158,6 +161,12 @@ impl PollState {
     }
 }
 
+/// Whether an instance with `autoscale` only finishes its tasks. It then reports no workers, so that the leader divides the
+/// load among the others.
+fn is_draining(instance: &Instance) -> bool {
+    instance.settings.autoscale.is_some() && instance.stopping.is_set()
+}
+
 /// Renews this instance's record and its queues on the server, and asks which chores have work.
 ///
 /// It also renews the queues that this instance does not serve, but sends periodic tasks to. `with_schedules` also asks
@@ -174,7 +183,7 @@ fn send_poll(
         instance: InstanceReport {
             id: &instance.id,
             host: &instance.host,
-            workers: instance.pool.target(),
+            workers: if is_draining(instance) { 0 } else { instance.pool.target() },
             stalled: instance.stalled_for(),
             served: &instance.stores(),
         },
