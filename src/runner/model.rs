@@ -73,6 +73,7 @@ pub(crate) use snapshot::{
 pub(crate) use streak::{ErrorTally, OutcomeReport, Streak, TaskStreaks, commonest_error};
 pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use suspicion::{CrashRecord, SUSPECT_ROUND, first_gap};
+pub(crate) use task::ignored::list_setters;
 pub(crate) use task::stored::StoredTask;
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
 pub(crate) use time::{dispatched_at, due_time};

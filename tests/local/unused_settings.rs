@@ -164,9 +164,57 @@ fn a_name_in_a_workflow_lacks_its_declared_options_and_that_is_logged_once() {
 fn options_that_only_periodic_is_given_are_logged() {
     in_own_process(|| {
         let logged = warnings();
-        let builder = TaskRunner::builder(URL, "shop").task("report", succeeds);
-        let builder = builder.periodic(Task::<()>::new("report").unique(HOUR), &(), Schedule::every(HOUR));
-        builder.for_test().expect("valid options");
-        expect_warnings(logged, &["periodic() ignores unique()"]);
+        let plain = || Task::<()>::new("report");
+        let builder = || TaskRunner::builder(URL, "shop").add_queue("bulk").add_queue("mail");
+        let schedule = |builder: Builder, given: &Task<()>| {
+            builder.periodic(given, &(), Schedule::every(HOUR)).for_test().expect("valid options");
+        };
+        let cases = [
+            ("unique", plain(), plain().unique(HOUR)),
+            ("unique", plain().unique(2 * HOUR), plain().unique(HOUR)),
+            ("unique_by", plain().unique(HOUR), plain().unique_by(HOUR, |()| String::new())),
+            ("queue", plain().queue("mail"), plain().queue("bulk")),
+            ("reservation_timeout", plain(), plain().reservation_timeout(HOUR)),
+            ("retries", plain(), plain().retries(0)),
+            ("backoff", plain(), plain().backoff(|_| HOUR)),
+            ("timeout", plain(), plain().timeout(HOUR)),
+            ("concurrency", plain().concurrency(2), plain().concurrency(1)),
+            ("coalesce_by", plain(), plain().coalesce_by(|()| "all".to_owned())),
+        ];
+        for (setter, declared, given) in cases {
+            schedule(builder().task(declared, succeeds), &given);
+            expect_warnings(logged, &[&format!("periodic() ignores {setter}(),")]);
+
+            schedule(builder().task(&given, succeeds), &given);
+            schedule(builder().task(&given, succeeds), &plain());
+            expect_warnings(logged, &[]);
+        }
+
+        // The instances that run the task have their own retries.
+        schedule(builder().declare("report"), &plain().retries(0));
+        expect_warnings(logged, &[]);
+    });
+}
+
+#[test]
+fn options_that_a_stored_schedule_loses_are_logged_once() {
+    in_own_process(|| {
+        let logged = warnings();
+        let plain = || Task::<()>::new("report");
+        let builder = TaskRunner::builder(URL, "shop").declare(plain().queue("mail"));
+        let client = builder.for_test().expect("valid options");
+        let set =
+            |task: Task<()>| client.set_schedule(task, &(), Schedule::every(HOUR)).expect("it is stored");
+
+        set(plain());
+        set(plain().queue("mail").retries(0));
+        set(Task::new("undeclared").unique(HOUR));
+        expect_warnings(logged, &[]);
+
+        for _ in 0..2 {
+            set(plain().queue("bulk").unique(HOUR));
+            set(Task::new("undeclared").unique_by(HOUR, |()| String::new()).unique(HOUR));
+        }
+        expect_warnings(logged, &["set_schedule() ignores queue() and unique(),", "unique() replaces"]);
     });
 }

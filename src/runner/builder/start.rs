@@ -16,7 +16,9 @@ use crate::runner::client::{Client, Hooks, Registration, TaskScope, TestClient};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::leader::closures::ClosureThread;
 use crate::runner::leader::term::{CapacityPolicy, Chores};
-use crate::runner::model::{AnyTask, DeclaredSchedule, FailedTaskCallback, TasksByName, by_name};
+use crate::runner::model::{
+    AnyTask, DeclaredSchedule, FailedTaskCallback, TasksByName, by_name, list_setters,
+};
 use crate::runner::settings::Settings;
 use crate::runner::shared::callbacks::{CallbackQueue, EventCallbacks};
 use crate::runner::shared::schedule_watch::ScheduleWatch;
@@ -336,13 +338,20 @@ fn declare(
                 "the periodic task {name:?} is not declared here; add it with task() or declare()"
             ))
         })?;
-        if let Some(options) = given.options_missing_from(task, &stores[0].name) {
+        let handler = handlers.iter().find(|handler| **handler.task.name() == *name);
+        let mut ignored = given.schedule_options_lost_to(task, &stores[0].name);
+        // If the task runs elsewhere, its workers may well have these options.
+        if handler.is_some() {
+            ignored.extend(given.worker_options_lost_to(task));
+        }
+        if let Some(options) = list_setters(&ignored) {
             crate::base::log::warn!(
                 "task {name:?}: periodic() ignores {options}, since it uses only the name; set that in task() or declare()"
             );
         }
+
         let payload = payload?;
-        if let Some(handler) = handlers.iter().find(|handler| **handler.task.name() == *name) {
+        if let Some(handler) = handler {
             handler.check_payload(&payload).map_err(|error| {
                 let what =
                     format!("the payload of the periodic task {name:?} is not of the type that it takes");

@@ -10,7 +10,7 @@ use super::hooks::DispatchHooks;
 use super::redis_queue::RedisQueue;
 use super::schedule_locks::ScheduleLocks;
 use super::test_queue::TestQueue;
-use super::unused_options::{warn_of_replaced_functions, warn_once};
+use super::unused_options::warn_of_replaced_functions;
 use crate::base::locked;
 use crate::election::{self, RedisStore};
 use crate::runner::error::Error;
@@ -310,23 +310,9 @@ impl Client {
         }
     }
 
-    /// The task that was declared with the name of this one, or else this one.
-    pub(super) fn declared_or(&self, task: AnyTask) -> AnyTask {
-        self.0.tasks.get(&**task.name()).cloned().unwrap_or(task)
-    }
-
-    /// Warns if a follow-up or a batch gets a task without its declared options. Unlike `dispatch`, they do not look a name up.
-    pub(super) fn warn_of_ignored_options(&self, task: &AnyTask) {
-        let Some(declared) = self.0.tasks.get(task.name()) else { return };
-        if let Some(options) = declared.options_missing_from(task, self.queue_name()) {
-            warn_once(
-                task,
-                &format!(
-                    "it is declared with {options}, but then() and batches use only the options that they are given; \
-                 pass them the declared Task instead of its name"
-                ),
-            );
-        }
+    /// The task that was declared with this name, if any.
+    pub(super) fn declared(&self, name: &str) -> Option<&AnyTask> {
+        self.0.tasks.get(name)
     }
 
     pub(super) fn schedule_locks(&self) -> &ScheduleLocks {

@@ -263,6 +263,30 @@ impl Limits {
             .any(|limit| limit.period.is_some_and(|period| period > FAST_RATE_INTERVAL * limit.count))
     }
 
+    /// The setters of the limits that `used` lacks or sets differently.
+    pub(super) fn lost_to(&self, used: &Self) -> Vec<&'static str> {
+        let mut setters = Vec::new();
+        for limit in &self.all {
+            let setter = self.setter_of(limit);
+            let numbers = |limit: &Limit| (limit.count, limit.period, limit.burst);
+            if !used
+                .all
+                .iter()
+                .any(|other| used.setter_of(other) == setter && numbers(other) == numbers(limit))
+            {
+                setters.push(setter);
+            }
+        }
+        if self.debounce.is_some() && self.debounce != used.debounce {
+            setters.push("debounce");
+        }
+        setters
+    }
+
+    fn setter_of(&self, limit: &Limit) -> &'static str {
+        if self.coalesces && limit.position() == 1 { "coalesce_by" } else { KINDS[limit.position() - 1] }
+    }
+
     pub(super) fn check(&self, task: &str, is_unique: bool) -> Result<(), Error> {
         let refuse = |problem: &str| Err(Error::options(format!("task {task:?} has {problem}")));
         if let Some(problem) = self.coalescing_problem(is_unique) {

@@ -1,5 +1,6 @@
 //! A task's options.
 
+pub(super) mod ignored;
 pub(super) mod stored;
 
 use std::collections::{BTreeMap, HashMap};
@@ -314,25 +315,6 @@ impl AnyTask {
 
     pub(crate) fn is_unique(&self) -> bool {
         self.unique.is_some()
-    }
-
-    /// Names the setters that decide how this task is dispatched, and that `other` lacks. Naming the `default_queue`
-    /// changes nothing.
-    pub(crate) fn options_missing_from(&self, other: &Self, default_queue: &str) -> Option<String> {
-        let mut missing = Vec::new();
-        if self.queue().is_some_and(|queue| queue != default_queue) && other.queue.is_none() {
-            missing.push("queue()");
-        }
-        if self.is_unique() && !other.is_unique() {
-            missing.push(if self.has_key_closure() { "unique_by()" } else { "unique()" });
-        }
-        if self.limits.coalesces() && !other.limits.coalesces() {
-            missing.push("coalesce_by()");
-        }
-        if !self.reservation_timeout.is_zero() && other.reservation_timeout.is_zero() {
-            missing.push("reservation_timeout()");
-        }
-        (!missing.is_empty()).then(|| missing.join(" and "))
     }
 
     /// A warning for each function that a later setter has replaced.
