@@ -468,7 +468,8 @@ impl Builder {
     /// itself. A second call replaces all options of the first, with a warning.
     ///
     /// The leader's chores, such as enqueuing delayed tasks, wait at most 5 s for `on_promote`. A `heartbeat` watches
-    /// neither them nor the tasks, but only a job that you run beside them.
+    /// neither them nor the tasks, but only a job that you run beside them. So once `on_promote` has called `alive()`,
+    /// such a job must keep calling it.
     ///
     /// # Examples
     ///

@@ -222,7 +222,8 @@ impl Election {
     /// Whether the latest promotion is still in the callbacks' queue, and no leader work has gone ahead without it.
     fn job_waits_for_callbacks(&self) -> bool {
         let (Some(calls), Some(term)) = (&self.calls, &self.pending_callbacks) else { return false };
-        // Leader work waits only if there is an `on_promote`.
+        // Leader work waits only if there is an `on_promote`. Chores that have stopped waiting do not count, since that
+        // callback may start another job.
         let has_work_begun = self.is_work_running && !calls.rules.has_on_promote;
         calls.is_promotion_queued(term) && !has_work_begun
     }
