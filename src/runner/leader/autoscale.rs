@@ -106,7 +106,7 @@ impl AutoscaleChore {
             self.warned_at = Some(Instant::now());
             log::warn!(
                 "group {group:?}: tasks may wait longer than {:?}, because autoscale's maximum of {workers} per instance \
-                 is too small for {load}; raise it, or add instances",
+                 is too small for {load}; raise it and any max_workers, or add instances",
                 self.options.target_wait,
             );
         }

@@ -24,9 +24,11 @@ pub(super) struct GroupBacklog {
 }
 
 impl GroupBacklog {
-    /// That of the slowest queue.
+    /// That of the slowest queue, or of all waiting tasks on all workers if that is longer.
     pub(super) fn predicted_wait(&self) -> Duration {
-        self.queues.iter().map(|queue| queue.predicted_wait(&self.queues)).max().unwrap_or_default()
+        let workers = u64::from(self.workers) + self.queues.iter().map(|queue| queue.held_by_go).sum::<u64>();
+        let for_all = self.queues.iter().map(|queue| queue.time_for(queue.waiting, workers)).sum();
+        self.queues.iter().map(|queue| queue.predicted_wait(&self.queues)).fold(for_all, Duration::max)
     }
 }
 
@@ -149,10 +151,9 @@ impl GroupReading {
         let backlog = session.stats().read_backlog()?;
         let mut load = backlog.load(&store, &self.registry, &self.instances, self.average);
 
-        let is_measurement = self.purpose == Purpose::Measurement;
         let is_one_of_several = self.registry.has_several_queues();
-        if backlog.length > 0 && (is_one_of_several || !is_measurement) {
-            load.is_paused = unless_denied(session.consumer_group().is_paused())?;
+        if backlog.length > 0 && self.purpose != Purpose::Measurement {
+            load.is_paused = session.consumer_group().is_paused()?;
         }
         if backlog.length > 0 && is_one_of_several && self.purpose != Purpose::Policy {
             load.average = unless_denied(session.stats().read_average())?.unwrap_or(self.average);
@@ -161,7 +162,7 @@ impl GroupReading {
             load.limits = unless_denied(session.limits().read_in_force())?;
         }
 
-        let length = if load.is_paused && !is_measurement { 0 } else { backlog.length };
+        let length = if load.is_paused { 0 } else { backlog.length };
         Ok(QueueBacklog { length, is_estimate: backlog.is_estimate, load })
     }
 }

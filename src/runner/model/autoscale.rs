@@ -50,12 +50,14 @@ pub(crate) struct Autoscaler {
     options: Autoscale,
     /// For each instance, the oldest first.
     needs: VecDeque<u32>,
+    /// At how many decisions in a row tasks have waited while the need was above the range.
+    shortfalls: usize,
 }
 
 impl Autoscaler {
     /// An earlier leader's decision counts as the latest need, so a change of leader shrinks nothing.
     pub(crate) fn new(options: Autoscale, inherited: Option<u32>) -> Self {
-        Self { options, needs: inherited.into_iter().collect() }
+        Self { options, needs: inherited.into_iter().collect(), shortfalls: 0 }
     }
 
     pub(crate) fn decide(&mut self, seen: &Observation) -> Scaling {
@@ -79,14 +81,18 @@ impl Autoscaler {
         if self.needs.len() == WINDOW {
             self.needs.pop_front();
         }
-        self.needs.push_back(highest_need(&demands, &pace, current));
+        let need = highest_need(&demands, &pace, current);
+        self.needs.push_back(need);
 
-        let too_high = self.needs.iter().filter(|need| *need > self.options.workers.end());
+        // The tasks that instances hold may only be waiting for their acknowledgement.
+        let has_backlog = demands.iter().any(|demand| demand.room > 0 && demand.queue.waiting > 0);
+        let is_short = has_backlog && need > *self.options.workers.end();
+        self.shortfalls = if is_short { self.shortfalls + 1 } else { 0 };
         Scaling {
             workers: self.workers(),
             busy,
             waiting: demands.iter().map(Demand::startable).sum(),
-            is_maximum_too_small: too_high.count() == WINDOW,
+            is_maximum_too_small: self.shortfalls >= WINDOW,
         }
     }
 
@@ -110,7 +116,7 @@ struct Pace<'a> {
 struct InstanceNeed {
     busy: f64,
     further: f64,
-    has_late_tasks: bool,
+    floor: u32,
 }
 
 /// Shares each queue's need among the instances that serve it, and returns the largest sum, since all get one number.
@@ -119,20 +125,16 @@ fn highest_need(demands: &[Demand<'_>], pace: &Pace<'_>, current: u32) -> u32 {
     for demand in demands {
         let instances = demand.queue.pools.len() as f64;
         let further = demand.further_workers(pace);
-        let has_late_tasks = demand.startable() > 0 && demand.queue.waited.as_secs_f64() > pace.within;
+        let floor = demand.floor(pace, current);
         for id in demand.queue.pools.keys() {
             let need = needs.entry(id).or_default();
             need.busy += demand.busy as f64 / instances;
             need.further += further / instances;
-            need.has_late_tasks |= has_late_tasks;
+            need.floor = need.floor.max(floor);
         }
     }
 
-    let workers = needs.values().map(|need| {
-        // Workers that seem idle beside late tasks do not exist: their instance has a lower maximum, or is dead.
-        let busy = if need.has_late_tasks { need.busy.max(current.into()) } else { need.busy };
-        (busy + need.further).ceil() as u32
-    });
+    let workers = needs.values().map(|need| (need.busy.max(need.floor.into()) + need.further).ceil() as u32);
     workers.max().unwrap_or(0)
 }
 
@@ -148,7 +150,7 @@ struct Demand<'a> {
 
 impl<'a> Demand<'a> {
     fn of(queue: &'a QueueLoad, current: u32) -> Self {
-        let cap = queue.share.max_workers.unwrap_or(u32::MAX);
+        let cap = queue.cap();
         // An instance's report can be older than the current decision.
         let workers = queue.pools.values().map(|reported| u64::from(current.max(*reported).min(cap))).sum();
         let busy = queue.running.min(workers);
@@ -161,6 +163,18 @@ impl<'a> Demand<'a> {
 
     fn startable(&self) -> u64 {
         self.waiting.min(self.room)
+    }
+
+    /// The least pool to which its further workers are added. Late tasks show that the averages are wrong: an instance may be
+    /// dead, have a lower maximum, or run longer tasks than the others.
+    fn floor(&self, pace: &Pace<'_>, current: u32) -> u32 {
+        let waited = self.queue.waited.as_secs_f64();
+        let can_grow = self.startable() > 0 && current < self.queue.cap();
+        if !can_grow || waited <= pace.within {
+            return 0;
+        }
+        let has_missed_target = waited > 2.0 * pace.within;
+        if has_missed_target && self.queue.cap() > 2 * current { 2 * current } else { current }
     }
 
     /// How many workers it needs besides the busy ones.

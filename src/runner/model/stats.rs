@@ -81,7 +81,7 @@ pub struct Stats {
     ///   [`max_workers`](crate::runner::Queue::max_workers). Tasks without a handler do not count. While a worker is free and
     ///   no task waits, this is 2 ms at most.
     /// - The time for the waiting tasks, together with those of other queues that go first by weight or priority. Another
-    ///   queue counts if it can occupy all of this one's workers. [`Client::stats`](crate::runner::Client::stats) reads up to
+    ///   queue counts if all of this one's instances serve it. [`Client::stats`](crate::runner::Client::stats) reads up to
     ///   16 other queues for that.
     /// - The age of the oldest waiting task. If the queue has never had a worker, this counts only once it exceeds a minute.
     /// - How long all its workers have been busy without starting a task from any queue. Instances report this every
@@ -146,7 +146,8 @@ pub struct Measurement {
     pub instances: u32,
     /// How many workers the instances have together.
     pub workers: u32,
-    /// The longest [predicted wait](Stats::predicted_wait) among the queues.
+    /// The longest [predicted wait](Stats::predicted_wait) among the queues, or the time for all their waiting tasks on
+    /// all workers if that is longer.
     pub predicted_wait: Duration,
 }
 

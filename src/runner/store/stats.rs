@@ -24,7 +24,7 @@ use super::limits::inspect::parse_limits;
 use super::registry::instances::{InstanceCount, instances_commands, parse_instances};
 use super::reply::{is_denied, malformed, text, unsigned};
 use super::{QueueKeys, QueueStore, Registry, Script, Session, coalesce, script};
-use crate::base::from_unix_ms;
+use crate::base::{from_unix_ms, log};
 use crate::election::Leader;
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
@@ -54,28 +54,42 @@ impl StatsStore<'_> {
         })
     }
 
-    /// Like [`read`](Self::read), but the predicted wait allows for the group's other queues, as far as they can be read.
+    /// Like [`read`](Self::read), but the predicted wait allows for the group's other queues, if they can be read.
     pub(crate) fn read_among_others(&mut self, leader: Option<Leader>) -> Result<Stats, Error> {
         let store = self.session.store;
         self.session.connection.as_one_call(|connection| {
-            let registry = store.session(connection).registry().read()?;
-            let mut stats = store.session(connection).stats().read_with(&registry, leader)?;
-            if !stats.load.depends_on_others() {
-                return Ok(stats);
-            }
-
-            let others = registry.names().filter(|name| **name != *store.name);
-            let mut loads = Vec::new();
-            for queue in others.filter_map(|name| registry.served(name)).take(MAX_OTHER_QUEUES) {
-                let Ok(other) = store.sibling(&queue) else { continue };
-                // A queue that cannot be read gives its workers no tasks either.
-                if let Ok(other) = other.session(connection).stats().read_with(&registry, None) {
-                    loads.push(other.load);
+            let mut session = store.session(connection);
+            let registry = session.registry().read()?;
+            let mut stats = session.stats().read_with(&registry, leader)?;
+            if registry.has_several_queues() && stats.load.depends_on_others() {
+                match session.stats().read_other_loads(&registry, stats.average) {
+                    Ok(others) => stats.predicted_wait = stats.load.predicted_wait(&others),
+                    // This queue's figures must not depend on another's node or permissions.
+                    Err(error) => log::debug!("the predicted wait leaves out the other queues: {error}"),
                 }
             }
-            stats.predicted_wait = stats.load.predicted_wait(&loads);
             Ok(stats)
         })
+    }
+
+    /// The loads of the group's other queues. `average` is for those that have none of their own.
+    fn read_other_loads(&mut self, registry: &Registry, average: Duration) -> Result<Vec<QueueLoad>, Error> {
+        let store = self.session.store;
+        let instances = self.session.instances().read()?;
+        let others = registry.names().filter(|name| **name != *store.name);
+
+        let mut loads = Vec::new();
+        for queue in others.filter_map(|name| registry.served(name)).take(MAX_OTHER_QUEUES) {
+            let other = store.sibling(&queue)?;
+            let mut session = self.session.for_queue(&other);
+            let mut load = session.stats().read_backlog()?.load(&other, registry, &instances, average);
+            if load.waiting > 0 {
+                load.is_paused = session.consumer_group().is_paused()?;
+                load.average = session.stats().read_average()?.unwrap_or(average);
+            }
+            loads.push(load);
+        }
+        Ok(loads)
     }
 
     /// Like [`read`](Self::read), for a caller that has read the registry and set a deadline.

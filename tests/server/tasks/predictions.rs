@@ -119,3 +119,15 @@ fn the_tasks_that_go_instances_run_count_as_workers() {
     group.server.command(&["XREADGROUP", "GROUP", "g", "g_go_1", "COUNT", "80", "STREAMS", "g:queue", ">"]);
     group.predicts(120);
 }
+
+#[test]
+fn the_tasks_of_a_dead_instance_do_not_count_as_workers() {
+    let group = Group::start(|builder| builder.queue(Queue::default().reclaim_delay(100 * CAP)));
+    let abandon = "for i = 1, 80 do \
+                   local id = redis.call('XADD', KEYS[1], '*', 'payload', '{}') \
+                   redis.call('XREADGROUP', 'GROUP', 'g', 'g_dead_1', 'STREAMS', KEYS[1], '>') \
+                   redis.call('XCLAIM', KEYS[1], 'g', 'g_dead_1', 0, id, 'IDLE', 15000) end";
+    group.server.command(&["EVAL", abandon, "1", "g:queue"]);
+    group.add("queue", 120, 100);
+    group.predicts(600);
+}

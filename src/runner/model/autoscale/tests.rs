@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use servers::loads::{DURATION, Workload};
 
 use super::*;
-use crate::runner::model::LimitInfo;
+use crate::runner::model::{LimitInfo, WorkerShare};
 
 const TARGET: Duration = Duration::from_secs(10);
 
@@ -61,7 +61,7 @@ fn a_backlog_that_more_workers_cannot_shorten_adds_none() {
     let late = QueueLoad { waited: 10 * TARGET, ..queue(&["a"], 4, 1000) };
     let capped = |cap| {
         let mut queue = late.clone();
-        queue.share.max_workers = Some(cap);
+        queue.share = Some(WorkerShare { weight: 1, is_strict: false, max_workers: Some(cap) });
         queue
     };
     assert_eq!(after_four(&[capped(4)], 4.0), 4);
@@ -98,12 +98,21 @@ fn late_tasks_add_workers_although_an_instance_cannot_grow() {
 }
 
 #[test]
+fn a_missed_target_doubles_the_pool_although_other_instances_run_short_tasks() {
+    let slow = QueueLoad { waited: 2 * TARGET, ..queue(&["a"], 4, 26) };
+    assert_eq!(after_four(&[slow, queue(&["b"], 4, 0)], 1000.0), 9);
+}
+
+#[test]
 fn the_maximum_is_too_small_once_twelve_needs_in_a_row_were_above_it() {
     let mut rule = autoscaler(100);
     let mut is_too_small =
         |waiting| rule.decide(&seen(&[queue(&["a"], 100, waiting)], 100.0)).is_maximum_too_small;
     assert_eq!((1..=20).find(|_| is_too_small(1000)), Some(12));
     assert!(!is_too_small(0));
+
+    let unacknowledged = seen(&[queue(&["a"], 300, 0)], 50_000.0);
+    assert!((0..20).all(|_| !rule.decide(&unacknowledged).is_maximum_too_small));
 }
 
 #[test]

@@ -49,7 +49,7 @@ struct RegisteredOptions {
     /// If finished tasks are kept: for at most how many ms, and at most how many.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     finished: Option<(Option<u64>, Option<u64>)>,
-    /// Left out if it is the default. Instances may differ in it, and then overwrite each other's.
+    /// Left out for a runner's only queue, unless that has a cap. Instances may differ in it, and then overwrite each other's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     share: Option<WorkerShare>,
 }
@@ -93,8 +93,8 @@ impl Registry {
     }
 
     /// A queue's weight, priority and cap, as a runner last registered them.
-    pub(crate) fn share(&self, name: &str) -> WorkerShare {
-        self.queues.get(name).and_then(|queue| queue.options.as_ref()?.share).unwrap_or_default()
+    pub(crate) fn share(&self, name: &str) -> Option<WorkerShare> {
+        self.queues.get(name)?.options.as_ref()?.share
     }
 
     pub(crate) fn has_several_queues(&self) -> bool {
@@ -185,7 +185,7 @@ impl RegisteredOptions {
             spares_format_1: dead_letters.spares_format_1,
             results: queue.results.clone(),
             finished: queue.finished.map(|finished| (finished.max_age.map(millis), finished.max_count)),
-            share: (share != WorkerShare::default()).then_some(share),
+            share: (queue.max_workers.is_some() || !settings.added_queues.is_empty()).then_some(share),
         }
     }
 }

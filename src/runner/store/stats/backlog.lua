@@ -27,6 +27,7 @@ end
 -- tasks.
 -- Returns nil without a stream. `open` has the number of entries, `returned` those that were handed back, and `unhandled`
 -- those that wait for an instance that knows their task. `undeleted` lists entries that no group needs any more.
+-- `holders` has {consumer, count} for the pending entries.
 local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_prefix)
   if redis.call('EXISTS', stream) == 0 then return nil end
   local pending, delivered, lag, known, groups = 0, '0-0', nil, 0, redis.call('XINFO', 'GROUPS', stream)
@@ -65,10 +66,11 @@ local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_
     open = pending + math.min(new, length)
   end
   local returned, unhandled = 0, 0
-  for _, holder in ipairs(pending > 0 and redis.call('XPENDING', stream, group)[4] or {}) do
+  local holders = pending > 0 and redis.call('XPENDING', stream, group)[4] or {}
+  for _, holder in ipairs(holders) do
     if holder[1] == returned_to or holder[1] == group .. ':suspects' then returned = returned + holder[2] end
     if string.sub(holder[1], 1, #unknown_prefix) == unknown_prefix then unhandled = unhandled + holder[2] end
   end
   return {open = open, pending = pending, returned = returned, unhandled = unhandled, is_estimate = is_estimate,
-    has_group = known, delivered = delivered, undeleted = #groups == 1 and left_over or {}}
+    holders = holders, has_group = known, delivered = delivered, undeleted = #groups == 1 and left_over or {}}
 end

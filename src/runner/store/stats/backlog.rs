@@ -41,15 +41,35 @@ pub(crate) struct Backlog {
     /// The arguments of `coalesce/read_wait.lua`, if the oldest entry that was never delivered may have replaced others:
     /// the name of its coalescing key's record (its lane), and the id of the last entry that was delivered.
     pub(super) lane_and_delivered: Option<[String; 2]>,
+    /// How long ago the oldest pending entry was delivered or had a heartbeat.
+    oldest_idle: Option<Duration>,
+    /// Each consumer that has pending entries, with their number.
+    holders: Vec<(String, u64)>,
 }
 
 /// How long a new queue may wait for its first instance before that counts as a delay.
 const FIRST_START: Duration = Duration::from_secs(60);
+/// A dead instance's entries have been idle for longer than this when its record expires.
+const RECENTLY_ACTIVE: Duration = Duration::from_secs(10);
 
 impl Backlog {
     /// How many entries an instance runs or has prefetched.
     pub(crate) fn running(&self) -> u64 {
         self.fetched.saturating_sub(self.unhandled)
+    }
+
+    /// How many entries are with instances that have no record. Zero if they may belong to a dead one.
+    fn held_by_go(&self, group: &str, instances: &[InstanceRecord]) -> u64 {
+        if self.oldest_idle > Some(RECENTLY_ACTIVE) {
+            return 0;
+        }
+        // An instance's consumers are named `<group>_<host>_<number>`.
+        let prefix = format!("{group}_");
+        let lacks_record = |consumer: &str| {
+            let parts = consumer.strip_prefix(&prefix).and_then(|rest| rest.rsplit_once('_'));
+            parts.is_some_and(|(host, _)| instances.iter().all(|instance| instance.host != host))
+        };
+        self.holders.iter().filter(|(consumer, _)| lacks_record(consumer)).map(|(_, count)| count).sum()
     }
 
     /// The load of the queue `store`, taken to be neither paused nor limited. `instances` are all those of the group.
@@ -68,6 +88,7 @@ impl Backlog {
             is_paused: false,
             waiting: self.length.saturating_sub(self.fetched),
             running: self.running(),
+            held_by_go: self.held_by_go(&store.keys.group, instances),
             average,
             waited: waited.unwrap_or_default(),
             stalled: InstanceCount::of(store, instances).stalled,
@@ -108,6 +129,11 @@ pub(super) fn parse_backlog(reply: Value) -> Option<Backlog> {
         oldest_new: age(8),
         returned_idle: age(9),
         lane_and_delivered: string(10).zip(string(11)).map(Into::into),
+        oldest_idle: age(12),
+        holders: values
+            .get(13)
+            .and_then(|holders| redis::from_redis_value_ref(holders).ok())
+            .unwrap_or_default(),
     })
 }
 

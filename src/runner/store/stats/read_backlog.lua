@@ -4,8 +4,9 @@
 -- Returns the number of entries, how many of them are pending, the age of the oldest, whether the group exists, whether
 -- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, how
 -- many wait for an instance that knows their task, the age of the oldest that was never delivered, and the idle time of the
--- first that was handed back. Times are in ms. The last two values are for coalesce/read_wait.lua: the lane of the oldest
--- new entry if its limit is one at a time, and the id of the last entry that was delivered.
+-- first that was handed back. Times are in ms. The next two values are for coalesce/read_wait.lua: the lane of the oldest
+-- new entry if its limit is one at a time, and the id of the last entry that was delivered. Last come the idle time of the
+-- oldest pending entry, and {consumer, count} for each consumer that holds any.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
 --#include "backlog.lua"
@@ -26,6 +27,8 @@ end
 local returned, new = first_pending(returned_to), redis.call('XRANGE', stream, '(' .. counts.delivered, '+', 'COUNT', 1)[1]
 local waiting = returned or new
 local admitted, lane = string.match(new and value_of(new[2], 'permit') or '', '^(%S+)\n1 0 1 ([^\n]+)')
-return {counts.open, counts.pending, age(first_pending() or waiting), counts.has_group, counts.is_estimate,
+local oldest_pending = first_pending()
+return {counts.open, counts.pending, age(oldest_pending or waiting), counts.has_group, counts.is_estimate,
   counts.returned, age(waiting), counts.unhandled, age(new), returned and returned[3] or false,
-  lane and admitted == new[1] and lane or false, counts.delivered}
+  lane and admitted == new[1] and lane or false, counts.delivered,
+  oldest_pending and oldest_pending[3] or false, counts.holders}
