@@ -52,7 +52,7 @@ impl PrimaryTracker {
             match candidates.iter_mut().find(|it| it.address == *address) {
                 Some(it) => (it.epoch, it.votes) = (it.epoch.max(*epoch), it.votes + 1),
                 None => {
-                    candidates.push(PrimaryCandidate { address: address.clone(), epoch: *epoch, votes: 1 })
+                    candidates.push(PrimaryCandidate { address: address.clone(), epoch: *epoch, votes: 1 });
                 }
             }
         }

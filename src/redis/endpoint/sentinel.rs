@@ -81,7 +81,9 @@ impl Sentinels {
         start: impl Fn(usize) -> io::Result<Poller>,
     ) -> io::Result<Arc<Vec<Poller>>> {
         let mut running = locked(&self.pollers);
-        if let Some(pollers) = running.upgrade() {
+        if let Some(pollers) = running.upgrade()
+            && pollers.iter().all(Poller::runs_here)
+        {
             return Ok(pollers);
         }
         let pollers = Arc::new((0..self.servers.len()).map(start).collect::<io::Result<_>>()?);
