@@ -56,8 +56,11 @@ pub(super) fn allow_for_another_program(group: &GroupSnapshot, mut problem: Prob
     problem.severity = Severity::Warning;
     if !problem.cause.starts_with(FOREIGN_CAUSE) {
         problem.cause += &format!(" {FOREIGN_CAUSE}");
-        problem.advice = format!("{FOREIGN_ADVICE} See what the instances did last:");
-        problem.command = Some(GroupAction::ShowHistory.command(group.name()));
+        // A job's own failure needs its remedy whoever leads.
+        if problem.kind != ProblemKind::Failing {
+            problem.advice = format!("{FOREIGN_ADVICE} See what the instances did last:");
+            problem.command = Some(GroupAction::ShowHistory.command(group.name()));
+        }
     }
     problem
 }

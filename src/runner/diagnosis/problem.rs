@@ -27,7 +27,7 @@ pub struct Problem {
     pub since: Option<SystemTime>,
     /// What is wrong, in one line.
     pub summary: String,
-    /// Why, in whole sentences.
+    /// Why, in whole sentences. It can quote a task's error.
     pub cause: String,
     /// The start of an error that belongs to the cause: a task's, a command's or the server's.
     pub error: Option<String>,
