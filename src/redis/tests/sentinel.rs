@@ -224,7 +224,7 @@ fn the_newest_configuration_wins_even_if_its_sentinel_answers_last() {
 }
 
 #[test]
-fn an_announcement_at_the_end_of_a_dial_closes_the_new_connection() {
+fn the_next_poll_closes_a_connection_whose_server_was_replaced_during_the_dial() {
     let new = server("master");
     let promoted = Arc::new(AtomicUsize::new(0));
     let old = Fake::new({

@@ -135,6 +135,7 @@ impl Builder {
     /// system refuses a thread or a descriptor.
     pub fn start(mut self) -> Result<TaskRunner, Error> {
         let CheckedOptions { redis, store, stores, tasks, schedules } = self.check()?;
+        warn_of_rare_decisions(&self.settings);
         warn_of_unserved_tasks(&self.handlers, &stores)?;
         let handlers = with_metrics(self.handlers, &stores)?;
         let monitored = monitored_queues(&tasks, &stores)?;
@@ -424,6 +425,19 @@ fn warn_of_unserved_tasks(handlers: &[Handler], stores: &[Arc<QueueStore>]) -> R
         }
     }
     Ok(())
+}
+
+/// Warns if a task can miss the target of `autoscale` before the leader notices it.
+fn warn_of_rare_decisions(settings: &Settings) {
+    if let Some(autoscale) = &settings.autoscale
+        && autoscale.target_wait < settings.decide_every
+    {
+        crate::base::log::warn!(
+            "autoscale's target wait ({:?}) is shorter than decide_every ({:?}); set that to half the target",
+            autoscale.target_wait,
+            settings.decide_every,
+        );
+    }
 }
 
 /// The machine's name and the beginning of the instance's id, since instances on one machine need different names.

@@ -90,16 +90,19 @@ impl AutoscaleChore {
 
     fn log(&mut self, group: &str, scaling: Scaling) {
         let workers = counted(scaling.workers, "worker");
-        let load = format!(
+        let mut load = format!(
             "{} and {}",
             counted(scaling.busy, "busy worker"),
             counted(scaling.waiting, "waiting task")
         );
+        if scaling.limited > 0 {
+            load += &format!(" (limits hold back {} more)", scaling.limited);
+        }
 
         let before = self.workers.replace(scaling.workers);
         if before != self.workers {
             let from = before.map(|before| format!(" from {before}")).unwrap_or_default();
-            log::info!("group {group:?}: scaling{from} to {workers} per instance, for {load}");
+            log::info!("group {group:?}: scaling{from} to {workers} per instance; it has {load}");
         }
 
         if scaling.is_maximum_too_small && self.warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {

@@ -40,6 +40,8 @@ pub(crate) struct Scaling {
     pub(crate) busy: u64,
     /// The group's tasks that a further worker could start now.
     pub(crate) waiting: u64,
+    /// The tasks that limits hold back in the busy queues.
+    pub(crate) limited: u64,
     /// Each of the last twelve needs was above the range.
     pub(crate) is_maximum_too_small: bool,
 }
@@ -73,6 +75,7 @@ impl Autoscaler {
             None => f64::INFINITY,
         };
         let pace = Pace {
+            busy,
             run_time,
             within: self.options.target_wait.as_secs_f64() / 2.0,
             throughput: &seen.throughput,
@@ -92,6 +95,7 @@ impl Autoscaler {
             workers: self.workers(),
             busy,
             waiting: demands.iter().map(Demand::startable).sum(),
+            limited: seen.queues.iter().flat_map(|queue| &queue.limits).map(|limit| limit.limited).sum(),
             is_maximum_too_small: self.shortfalls >= WINDOW,
         }
     }
@@ -105,6 +109,8 @@ impl Autoscaler {
 
 /// How fast the group works, and how fast it should. The times are in seconds.
 struct Pace<'a> {
+    /// The busy workers of the whole group.
+    busy: u64,
     run_time: f64,
     /// Within what time the waiting tasks should start.
     within: f64,
@@ -141,6 +147,8 @@ fn highest_need(demands: &[Demand<'_>], pace: &Pace<'_>, current: u32) -> u32 {
 /// What one queue asks of the workers.
 struct Demand<'a> {
     queue: &'a QueueLoad,
+    /// How many workers may run its tasks now.
+    workers: u64,
     busy: u64,
     /// This includes the prefetched tasks.
     waiting: u64,
@@ -158,7 +166,7 @@ impl<'a> Demand<'a> {
 
         let most_workers = u64::from(cap) * queue.pools.len() as u64;
         let room = if queue.is_paused { 0 } else { most_workers - busy };
-        Self { queue, busy, waiting: queue.waiting.saturating_add(prefetched), room }
+        Self { queue, workers, busy, waiting: queue.waiting.saturating_add(prefetched), room }
     }
 
     fn startable(&self) -> u64 {
@@ -196,7 +204,11 @@ impl<'a> Demand<'a> {
             let usable = match limit.period.zip(limit.burst) {
                 Some((period, burst)) => {
                     // Each key admits one burst, and then waits for it to start.
-                    let keys = (unstarted / f64::from(burst.max(1))).ceil();
+                    let mut keys = (unstarted / f64::from(burst.max(1))).ceil();
+                    // Just after a start none is admitted, but the next will have to wait if no worker is free.
+                    if pace.busy >= self.workers {
+                        keys = keys.max(1.0);
+                    }
                     let allowed = keys * f64::from(limit.count) / period.as_secs_f64();
                     let achieved = pace.throughput.get(&limit.task).unwrap_or(&0.0);
                     (allowed - achieved).max(0.0) * pace.within * per_task

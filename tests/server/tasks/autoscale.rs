@@ -193,6 +193,18 @@ fn a_refusal_of_the_shared_key_and_a_maximum_that_stays_too_small_are_each_logge
 }
 
 #[test]
+fn a_target_that_passes_between_two_decisions_is_logged() {
+    in_own_process(|| {
+        let logged = warnings();
+        let server = Server::start();
+        for (target, count) in [(TARGET, 0), (Duration::from_secs(1), 1)] {
+            drop(runner_at(&server.url()).autoscale(1..=4, target).start().expect("it starts"));
+            assert_eq!(logged.with("is shorter than decide_every").len(), count);
+        }
+    });
+}
+
+#[test]
 fn queue_stats_and_the_dashboard_show_the_decision_while_its_leader_leads() {
     let server = Server::start();
     let runner = scaling(&server.url(), 7..=32).start().expect("it starts");
@@ -231,7 +243,8 @@ fn invalid_options_are_refused_at_the_start() {
 fn the_guides_program_logs_that_it_grows_and_shrinks() {
     let server = Server::start();
     let program = examples::start("autoscale", &server.url());
-    let is_shrunk =
-        |line: &str| line.contains("scaling from") && line.contains(" to 2 workers per instance, for 0 busy");
+    let is_shrunk = |line: &str| {
+        line.contains("scaling from") && line.contains(" to 2 workers per instance; it has 0 busy")
+    };
     wait_until(|| program.stderr().lines().any(is_shrunk));
 }

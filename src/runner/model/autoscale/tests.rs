@@ -71,7 +71,7 @@ fn a_backlog_that_more_workers_cannot_shorten_adds_none() {
 }
 
 #[test]
-fn held_back_tasks_count_only_while_admitted_ones_wait_for_a_worker() {
+fn held_back_tasks_count_only_while_workers_are_lacking() {
     let limited = |numbers, admitted, waiting| {
         let limit = LimitInfo::parse("job\t4", numbers, 10_000, admitted, SystemTime::UNIX_EPOCH);
         [QueueLoad { limits: vec![limit.expect("a limit")], ..queue(&["a"], 4, waiting) }]
@@ -79,6 +79,10 @@ fn held_back_tasks_count_only_while_admitted_ones_wait_for_a_worker() {
     // Ten tasks of 2 s may start in a second, which takes 20 workers. One more is for the task that waits.
     assert_eq!(after_four(&limited("10 1000000 1", 1, 1), 2.0), 21);
     assert_eq!(after_four(&limited("2 1000000 1", 0, 0), 2.0), 4);
+    // The decision comes between a start and the next admission.
+    let between = limited("10 1000000 1", 0, 0);
+    assert_eq!(after_four(&between, 2.0), 20);
+    assert_eq!(autoscaler(5).decide(&seen(&between, 2.0)).workers, 5);
     // Fifty may run at once.
     assert_eq!(after_four(&limited("50 0 50", 50, 46), 12.8), 50);
     assert_eq!(after_four(&limited("4 0 4", 4, 0), 12.8), 4);
