@@ -433,7 +433,7 @@ fn warn_of_rare_decisions(settings: &Settings) {
         && autoscale.target_wait < settings.decide_every
     {
         crate::base::log::warn!(
-            "autoscale's target wait ({:?}) is shorter than decide_every ({:?}); set that to half the target",
+            "autoscale's target wait ({:?}) is shorter than decide_every ({:?}); set decide_every to half the target",
             autoscale.target_wait,
             settings.decide_every,
         );

@@ -33,7 +33,9 @@ fn paused(queue: &QueueView<'_>) -> Option<Problem> {
 
 fn unserved(queue: &QueueView<'_>) -> Option<Problem> {
     let (stats, details) = (queue.stats, queue.details);
-    if stats.queue_workers > 0 {
+    // A stopping instance with `autoscale` reports no workers, but finishes its tasks.
+    let is_draining = !stats.load.pools.is_empty() && stats.waiting == 0;
+    if stats.queue_workers > 0 || is_draining {
         return None;
     }
     let ago = |age: Option<_>| queue.ago(age?);

@@ -62,7 +62,11 @@ impl AutoscaleChore {
             inherited_average = Some(timings.average(term)?).filter(|average| !average.is_zero());
         }
         // The rule finds the group's run time by itself, so it gets no average.
-        let queues = self.backlog.read(term, Duration::ZERO, Purpose::Autoscale)?.queues;
+        let mut queues = self.backlog.read(term, Duration::ZERO, Purpose::Autoscale)?.queues;
+        for queue in &mut queues {
+            // A stopping instance reports no workers, and takes no share of the load.
+            queue.pools.retain(|_, workers| *workers > 0);
+        }
         let throughput = self.throughput(timings.ended_runs(term)?);
 
         let rule = self.rule.get_or_insert_with(|| Autoscaler::new(self.options.clone(), self.workers));

@@ -24,7 +24,7 @@ pub(super) struct GroupBacklog {
 }
 
 impl GroupBacklog {
-    /// That of the slowest queue, or of all waiting tasks on all workers if that is longer.
+    /// The wait of the slowest queue, or of all waiting tasks on all workers if that is longer.
     pub(super) fn predicted_wait(&self) -> Duration {
         let workers = u64::from(self.workers) + self.queues.iter().map(|queue| queue.held_by_go).sum::<u64>();
         let for_all = self.queues.iter().map(|queue| queue.time_for(queue.waiting, workers)).sum();
@@ -153,7 +153,7 @@ impl GroupReading {
 
         let is_one_of_several = self.registry.has_several_queues();
         if backlog.length > 0 && self.purpose != Purpose::Measurement {
-            load.is_paused = session.consumer_group().is_paused()?;
+            load.is_paused = unless_denied(session.consumer_group().is_paused())?;
         }
         if backlog.length > 0 && is_one_of_several && self.purpose != Purpose::Policy {
             load.average = unless_denied(session.stats().read_average())?.unwrap_or(self.average);

@@ -42,7 +42,7 @@ pub(crate) struct Scaling {
     pub(crate) waiting: u64,
     /// The tasks that limits hold back in the busy queues.
     pub(crate) limited: u64,
-    /// Each of the last twelve needs was above the range.
+    /// Each of the last twelve needs was above the range, while tasks waited.
     pub(crate) is_maximum_too_small: bool,
 }
 
@@ -87,8 +87,7 @@ impl Autoscaler {
         let need = highest_need(&demands, &pace, current);
         self.needs.push_back(need);
 
-        // The tasks that instances hold may only be waiting for their acknowledgement.
-        let has_backlog = demands.iter().any(|demand| demand.room > 0 && demand.queue.waiting > 0);
+        let has_backlog = demands.iter().any(Demand::has_backlog);
         let is_short = has_backlog && need > *self.options.workers.end();
         self.shortfalls = if is_short { self.shortfalls + 1 } else { 0 };
         Scaling {
@@ -173,8 +172,15 @@ impl<'a> Demand<'a> {
         self.waiting.min(self.room)
     }
 
+    /// The tasks that instances hold do not count, since they may only be waiting for their acknowledgement.
+    fn has_backlog(&self) -> bool {
+        let holds_back = self.queue.limits.iter().any(|limit| limit.limited > 0);
+        self.room > 0 && (self.queue.waiting > 0 || holds_back)
+    }
+
     /// The least pool to which its further workers are added. Late tasks show that the averages are wrong: an instance may be
-    /// dead, have a lower maximum, or run longer tasks than the others.
+    /// dead, have a lower maximum, or run longer tasks than the others. So a missed target doubles the pool, if the queue's cap
+    /// lets it use that many.
     fn floor(&self, pace: &Pace<'_>, current: u32) -> u32 {
         let waited = self.queue.waited.as_secs_f64();
         let can_grow = self.startable() > 0 && current < self.queue.cap();

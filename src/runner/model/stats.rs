@@ -147,7 +147,7 @@ pub struct Measurement {
     /// How many workers the instances have together.
     pub workers: u32,
     /// The longest [predicted wait](Stats::predicted_wait) among the queues, or the time for all their waiting tasks on
-    /// all workers if that is longer.
+    /// all workers if that is longer. Paused queues count too.
     pub predicted_wait: Duration,
 }
 

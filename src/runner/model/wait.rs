@@ -30,7 +30,8 @@ pub(crate) struct QueueLoad {
     pub(crate) waited: Duration,
     /// For how long all its workers have been busy without starting a task.
     pub(crate) stalled: Duration,
-    /// The workers of each instance that serves the queue, by the instance's id. Go instances are missing.
+    /// The workers of each instance that serves the queue, by the instance's id. Go instances are missing, and a
+    /// stopping one with `autoscale` has none.
     pub(crate) pools: BTreeMap<String, u32>,
     /// `None` for an uncapped queue that is served alone, or by an older release.
     pub(crate) share: Option<WorkerShare>,

@@ -9,10 +9,10 @@ use harness::dashboard::Dashboard;
 use harness::electors::key_of;
 use harness::warnings::warnings;
 use harness::{CAP, Reply, Server, in_own_process, run, wait_until};
-use taskrunner::runner::{Builder, Context, ErrorKind, Queue, Task, TaskRunner};
+use taskrunner::runner::{Builder, Context, ErrorKind, ProblemKind, Queue, Task, TaskRunner};
 
 use super::capacity::have_workers;
-use super::{on_server_and_cluster, runner_at};
+use super::{client_at, on_server_and_cluster, runner_at};
 use crate::guide::examples;
 
 const TARGET: Duration = Duration::from_secs(10);
@@ -93,6 +93,30 @@ fn an_instance_that_only_finishes_its_tasks_gets_no_share_of_the_load() {
         scope.spawn(|| old.stop(2 * CAP).expect("it stops"));
         have_workers(&[&new], &[12]);
         (0..12).try_for_each(|_| finish.send(())).expect("the tasks wait");
+    });
+}
+
+#[test]
+fn a_queue_whose_last_instance_is_finishing_lacks_workers_only_once_a_task_waits() {
+    let server = Server::start();
+    let (finish, finishes) = unbounded::<()>();
+    let long = move |_: &Context, (): ()| finishes.recv_timeout(2 * CAP);
+    let runner = scaling(&server.url(), 1..=2).task("long", long).start().expect("it starts");
+    dispatch(&runner, "long", 1);
+    wait_until(|| runner.activity().busy == 1);
+    let client = client_at(&server.url());
+    let lacks_workers = || {
+        let snapshot = client.inspector().snapshot().expect("a reply").stuck_after(Duration::ZERO);
+        snapshot.problems().iter().any(|problem| problem.kind == ProblemKind::NoWorkers)
+    };
+
+    std::thread::scope(|scope| {
+        scope.spawn(|| runner.stop(2 * CAP).expect("it stops"));
+        wait_until(|| client.stats().is_ok_and(|stats| stats.instances == 1 && stats.workers == 0));
+        assert!(!lacks_workers());
+        Task::<()>::new("long").dispatch(&client, &()).expect("it is dispatched");
+        wait_until(lacks_workers);
+        finish.send(()).expect("the task waits");
     });
 }
 

@@ -49,7 +49,7 @@ pub(crate) struct Backlog {
 
 /// How long a new queue may wait for its first instance before that counts as a delay.
 const FIRST_START: Duration = Duration::from_secs(60);
-/// A dead instance's entries have been idle for longer than this when its record expires.
+/// Longer than the 4 s between heartbeats, and shorter than the 15 s after which a dead instance's record expires.
 const RECENTLY_ACTIVE: Duration = Duration::from_secs(10);
 
 impl Backlog {
@@ -58,7 +58,7 @@ impl Backlog {
         self.fetched.saturating_sub(self.unhandled)
     }
 
-    /// How many entries are with instances that have no record. Zero if they may belong to a dead one.
+    /// How many entries are with instances that have no record. Zero if the oldest pending entry looks abandoned.
     fn held_by_go(&self, group: &str, instances: &[InstanceRecord]) -> u64 {
         if self.oldest_idle > Some(RECENTLY_ACTIVE) {
             return 0;
@@ -80,7 +80,7 @@ impl Backlog {
         instances: &[InstanceRecord],
         average: Duration,
     ) -> QueueLoad {
-        let serving = instances.iter().filter(|instance| instance.serves(store) && instance.workers > 0);
+        let serving = instances.iter().filter(|instance| instance.serves(store));
         // Without a consumer group the queue is new, and a short wait for its first instance is no delay.
         let waited = self.longest_wait.filter(|age| self.has_group || *age > FIRST_START);
         QueueLoad {

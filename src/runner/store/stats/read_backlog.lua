@@ -5,7 +5,7 @@
 -- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, how
 -- many wait for an instance that knows their task, the age of the oldest that was never delivered, and the idle time of the
 -- first that was handed back. Times are in ms. The next two values are for coalesce/read_wait.lua: the lane of the oldest
--- new entry if its limit is one at a time, and the id of the last entry that was delivered. Last come the idle time of the
+-- new entry if its limit is one at a time, and the id of the last entry that was delivered. The last two are the idle time of the
 -- oldest pending entry, and {consumer, count} for each consumer that holds any.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
