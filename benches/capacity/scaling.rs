@@ -1,4 +1,4 @@
-//! Three runners with 1 to 100 workers each, and a target of 10 s. All times are divided by [`SPEED`].
+//! Three runners with 1 to 100 workers each, and a target of 10 s. The loads' times are divided by [`SPEED`].
 
 use std::collections::VecDeque;
 use std::thread;
@@ -57,7 +57,9 @@ pub(crate) fn print_loads() -> Result<()> {
 /// 1,000 tasks of 2 s may start at 10 a second. The time counts from their dispatch to an idle group.
 pub(crate) fn print_rate_limit() -> Result<()> {
     const TASKS: u32 = 1000;
-    let period = Duration::from_secs(1) / SPEED;
+    // Each start takes a trip to Redis, and those cannot be sped up.
+    let speed = 5;
+    let period = Duration::from_secs(1) / speed;
     // The burst that this rate has by default at its real speed.
     let task = Task::<()>::new("limited").rate_limit(10, period).burst(1);
     let server = Server::start();
@@ -68,7 +70,11 @@ pub(crate) fn print_rate_limit() -> Result<()> {
             started.send(()).ok();
             context.sleep(2 * period)
         };
-        Sizing::Autoscale.builder(&server, 0.0).task(&task, handler).start()
+        TaskRunner::builder(server.url(), "bench")
+            .autoscale(1..=MAX_WORKERS, TARGET / speed)
+            .decide_every(5 * period)
+            .task(&task, handler)
+            .start()
     }))?;
     wait_until(|| workers(&runners) == RUNNERS);
 
