@@ -1,4 +1,4 @@
-//! The numbers that Rust and Lua share. A script uses them by name, and the build puts in their values.
+//! The scripts' budgets, and the numbers that Rust and Lua share. A script uses them by name, and the build puts in their values.
 
 #![allow(
     dead_code,
@@ -41,6 +41,14 @@ constants! {
     UNSTABLE_PERIOD_US: u64 = 1000 * HOUR_MS;
     SHORT_TERM_US: u64 = 60_000_000;
     TERMS_PER_TURN: usize = 20;
+
+    // A script blocks the whole server, so it stops when it has spent a budget, and leaves the rest to the next call.
+    /// How many bytes of tasks a script reads or moves.
+    BUDGET_BYTES: usize = 1 << 20;
+    /// How many tasks it moves or ends.
+    BUDGET_TASKS: usize = 500;
+    /// How many entries or members it examines in a search.
+    BUDGET_ENTRIES: usize = 1000;
 
     /// How long a coalescing key's last run is kept for tasks whose key no instance could read yet.
     KEYLESS_WAIT_MS: u64 = 2 * HOUR_MS;

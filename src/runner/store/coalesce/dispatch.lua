@@ -20,7 +20,7 @@ if swapped then return swapped end
 --#include "../settle/end.lua"
 --#include "rules.lua"
 
-local MOST_BYTES, endings = 1048576, open_endings(queue)
+local MOST_BYTES, endings = BUDGET_BYTES, open_endings(queue)
 local coalescing, idempotency = open_coalescing(queue, endings), open_idempotency(sent_keys, sent_window)
 check_memory(queue.held)
 local ids = limits_of(queue).reserve_ids(#sent_tasks)

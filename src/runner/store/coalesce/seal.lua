@@ -11,7 +11,7 @@
 local queue = new_queue(KEYS, ARGV)
 local batch, members = ARGV[6], slice(ARGV, 7)
 
-local MOST_BYTES, limits = 1048576, used_limits(queue)
+local MOST_BYTES, limits = BUDGET_BYTES, used_limits(queue)
 if not limits or redis.call('ZSCORE', queue.cancelled, batch) then return #members end
 
 local endings, count = open_endings(queue), 0

@@ -50,7 +50,7 @@ end
 local function plan_swaps(queue, tasks, now)
   local prefix, rule, task = string.match(tasks[1][2], '^(coalesce (%S+)\n)1 0 1 ([^\t]*)[^\n]*\n$')
   if not prefix or tag_of(tasks[1][1]) ~= '' or queue.results ~= '' and cjson.decode(queue.results)[task] then return nil end
-  local swaps, seen, limit, bytes_left, delivered = {}, {}, {coalescing = rule, interval = 0}, 1048576, nil
+  local swaps, seen, limit, bytes_left, delivered = {}, {}, {coalescing = rule, interval = 0}, BUDGET_BYTES, nil
   for i = #tasks, 1, -1 do
     local line = string.sub(tasks[i][2], #prefix + 1)
     if not seen[line] then

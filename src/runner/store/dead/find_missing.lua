@@ -6,7 +6,7 @@
 
 local dead = KEYS[1]
 
-local last, missing, bytes_left = nil, {}, 1048576
+local last, missing, bytes_left = nil, {}, BUDGET_BYTES
 for _, id in ipairs(ARGV) do
   local letter = redis.call('XRANGE', dead, id, id)[1]
   if letter then bytes_left = bytes_left - size_of(letter[2]) else missing[#missing + 1] = id end

@@ -8,7 +8,7 @@
 local stream = KEYS[1]
 local group, consumer = ARGV[1], ARGV[2]
 
-local read, bytes_left = {}, 1048576
+local read, bytes_left = {}, BUDGET_BYTES
 for i = 3, #ARGV do
   local id, entry = ARGV[i], false
   if redis.call('XPENDING', stream, group, id, id, 1, consumer)[1] then

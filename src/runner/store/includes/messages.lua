@@ -8,7 +8,7 @@ local function parse_head(json)
   local head = to and decode(string.sub(json, 1, to - 1) .. '}') or {}
   -- Other producers may put fields after the payload.
   local is_whole = head.task_name and head.unique_lock_value or head.task and head.id
-  return not is_whole and #json <= 1048576 and decode(json) or head
+  return not is_whole and #json <= BUDGET_BYTES and decode(json) or head
 end
 
 -- The task's name in such a text, or an empty one.

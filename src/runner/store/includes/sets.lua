@@ -27,7 +27,7 @@ end
 -- between calls, so a cursor has the next member's score, its position among those with its prefix, and the prefix.
 local function walk_set(key, cursor, limit, visit)
   local score, skipped, prefix = string.match(cursor, '^(%S+) (%d+) (.*)$')
-  local rank, count, bytes_left = score and seek(key, score, prefix) + skipped or 0, 1, 1048576
+  local rank, count, bytes_left = score and seek(key, score, prefix) + skipped or 0, 1, BUDGET_BYTES
   while limit > 0 and bytes_left > 0 do
     local members, bytes = redis.call('ZRANGE', key, rank, rank + math.min(count, limit) - 1), 0
     if #members == 0 then return nil end

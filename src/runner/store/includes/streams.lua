@@ -18,7 +18,7 @@ end
 
 -- Visits at most `limit` entries or 1 MiB. Returns the last id visited, and whether there may be more.
 local function walk_stream(command, key, from, to, limit, visit)
-  local count, bytes_left, last = 1, 1048576, nil
+  local count, bytes_left, last = 1, BUDGET_BYTES, nil
   local oldest = command == 'XREVRANGE' and redis.call('XRANGE', key, '-', '+', 'COUNT', 1)[1]
   while limit > 0 and bytes_left > 0 do
     -- Redis goes through the whole stream for a backward range that begins before its first entry.
@@ -91,7 +91,7 @@ end
 -- waiting ones up to `to`. Returns the next cursor, which is an id and a consumer, or nil at the end.
 local function walk_queue(queue, state, cursor, to, limit, visit)
   local after, current = string.match(cursor, '^(%S+) (.*)$')
-  local consumers, bytes_left = {}, 1048576
+  local consumers, bytes_left = {}, BUDGET_BYTES
   if queue.has_group and current ~= '' then
     for _, info in ipairs(redis.call('XINFO', 'CONSUMERS', queue.key, queue.group)) do
       info = to_map(info)

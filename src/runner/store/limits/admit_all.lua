@@ -11,7 +11,7 @@ local queue = {
   seed = ARGV[1],
 }
 
-local limits, tasks_left, bytes_left, cursor = open_limits(queue), 500, 1048576, '+'
+local limits, tasks_left, bytes_left, cursor = open_limits(queue), BUDGET_TASKS, BUDGET_BYTES, '+'
 -- An instance declares its limits every second. It would hold the tasks back again, behind the others of their key.
 local DECLARED_WITHIN_MS = 3000
 for _, limit in ipairs(limits.all_limits()) do

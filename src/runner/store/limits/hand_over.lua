@@ -29,7 +29,7 @@ local function hand_over(limits, names, entries, ids, others)
   end
 
   local waiting = redis.call('HMGET', queue.tasks, unpack(firsts))
-  local lanes, removed, count, bytes_left = {}, {}, 0, 1048576
+  local lanes, removed, count, bytes_left = {}, {}, 0, BUDGET_BYTES
   for i = 1, #names do
     local _, _, _, _, _, second, fields, _, other_lane = decode(waiting[i] or '')
     if fields and not other_lane and bytes_left > 0 then

@@ -31,7 +31,7 @@ end
 local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
 -- `missing` has the last known entry of each task that is searched for.
 local search = saved_search ~= '' and cmsgpack.unpack(saved_search) or {missing = {}, pass = 1, rank = -1}
-local missing, strays, bytes_left = search.missing, {}, 1048576
+local missing, strays, bytes_left = search.missing, {}, BUDGET_BYTES
 
 local function age_of(entry) return math.abs(now - 1000 * string.match(entry, '%d+')) end
 

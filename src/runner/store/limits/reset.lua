@@ -40,7 +40,7 @@ local function reset_limits(queue, limits, is_empty)
   limits.check_access()
   check_append(queue.tasks)
   redis.call('DEL', queue.lanes, queue.held)
-  local moved, bytes_left = 0, 1048576
+  local moved, bytes_left = 0, BUDGET_BYTES
   for _, task in ipairs(tasks) do
     if bytes_left <= 0 then return moved end
     -- A holder's stale record can name fields that are in the stream already.

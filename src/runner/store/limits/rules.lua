@@ -27,7 +27,7 @@ local function open_limits(queue)
   -- The tasks that have got all their permits, and that `commit` appends to the stream.
   self.admitted = {}
   local now, checks, admitted = self.now, self.checks, self.admitted
-  local tasks_left, bytes_left = 500, 1048576
+  local tasks_left, bytes_left = BUDGET_TASKS, BUDGET_BYTES
 
   local function count_admitted(lane, change)
     lane.admitted = math.max(lane.admitted + change, 0)

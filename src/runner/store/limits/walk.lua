@@ -9,7 +9,7 @@ local function walk_held(limits, cursor, most, visit)
     return task and task.fields and task.lanes[task.passed + 1] == name and task
   end
 
-  local task, bytes_left = nil, 1048576
+  local task, bytes_left = nil, BUDGET_BYTES
   if following then
     task, previous = held_back(following), held_back(previous)
     -- If both have left the line, it has most likely moved past them.

@@ -2,7 +2,7 @@
 --#include "../includes/streams.lua"
 
 -- Helpers for the scripts that read the legacy queue.
-local MAX_ENTRIES, MAX_BYTES = 500, 1048576
+local MAX_ENTRIES, MAX_BYTES = BUDGET_TASKS, BUDGET_BYTES
 
 -- Another application may use the name for a key of another type.
 local function is_stream(key) return redis.call('TYPE', key).ok == 'stream' end

@@ -31,7 +31,7 @@ local function finish(result)
   moves.update_indexes()
   return result
 end
-local count, tasks_left, bytes_left = 1, 500, 1048576
+local count, tasks_left, bytes_left = 1, BUDGET_TASKS, BUDGET_BYTES
 while tasks_left > 0 and bytes_left > 0 do
   local tasks, bytes = due_by(now, math.min(count, tasks_left)), 0
   if #tasks == 0 then

@@ -17,7 +17,7 @@ local now = digits(server_millis())
 -- Those that are due already come first.
 local rank = at == '' and redis.call('ZCOUNT', retries, '-inf', now)
   or redis.call('ZCOUNT', retries, '-inf', '(' .. at) + skipped
-local count, left, has_more = 0, 1048576, true
+local count, left, has_more = 0, BUDGET_BYTES, true
 for _ = 1, 1000 do
   local task, due = unpack(redis.call('ZRANGE', retries, rank, rank, 'WITHSCORES'))
   has_more = task ~= nil

@@ -26,7 +26,7 @@ check_access(retries, 'ZREM')
 check_reading(stream)
 -- No entry has such an id, so this only checks the permission and the group.
 redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '9999999999999999999-0')
-local now, fetched, moves, bytes_left = server_millis(), {}, open_moves(queue, true), 1048576
+local now, fetched, moves, bytes_left = server_millis(), {}, open_moves(queue, true), BUDGET_BYTES
 keep_taken(fetched, function()
   for _, member in ipairs(members) do
     local due = call_or(false, 'ZSCORE', retries, member)

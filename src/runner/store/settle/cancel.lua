@@ -117,7 +117,7 @@ if not place then
   place, from = 'retries', '0'
 end
 if place == 'retries' then
-  local prefix, members_left, bytes_left = cmsgpack.pack(id), 1000, 1048576
+  local prefix, members_left, bytes_left = cmsgpack.pack(id), 1000, BUDGET_BYTES
   repeat
     -- A few at a time, since the server copies all that it scans.
     local found

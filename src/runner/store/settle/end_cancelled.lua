@@ -37,7 +37,7 @@ if place == 'report' then
   cursor = nil
 elseif set then
   -- By rank and backwards, since due tasks leave at the front.
-  local rank, bytes_left = tonumber(cursor) or -1, 1048576
+  local rank, bytes_left = tonumber(cursor) or -1, BUDGET_BYTES
   for _ = 1, LIMIT do
     local member = redis.call('ZRANGE', set, rank, rank)[1]
     local task = member and (place == 'failing' and failing_task(set, set_index, member) or delayed_task(set, member))

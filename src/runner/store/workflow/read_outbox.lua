@@ -15,7 +15,7 @@ check_access(outbox, 'ZREM')
 local function first(from, to) return call_or({}, 'ZRANGE', outbox, from, to, 'BYSCORE', 'LIMIT', '0', '1')[1] end
 for i = 3, #ARGV do call_or(0, 'ZREM', outbox, first(ARGV[i], ARGV[i]) or '') end
 if (records.get('forwarder') or forwarder) ~= forwarder then return {} end
-local messages, bytes_left = {}, 1048576
+local messages, bytes_left = {}, BUDGET_BYTES
 while #messages < 500 and bytes_left > 0 do
   local message = first('(' .. after, '+inf')
   if not message then break end
