@@ -11,7 +11,7 @@ local refused = check_write(term_key)
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
-local term = redis.call('HMGET', term_key, 'token', 'holder')
-if not holder or term[1] ~= token or term[2] ~= holder then return 0 end
+local term_token, term_holder = unpack(redis.call('HMGET', term_key, 'token', 'holder'))
+if not holder or term_token ~= token or term_holder ~= holder then return 0 end
 redis.call('HSET', term_key, field, value, holder_field, holder)
 return 1

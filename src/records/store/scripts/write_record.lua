@@ -2,6 +2,7 @@
 -- KEYS: lease, term.
 -- ARGV: token (0 for a record without terms), the revision that was read, then fields and values, which may include a new revision.
 --#include "../../../election/store/redis/scripts/includes/check_write.lua"
+--#include "../../../election/store/redis/scripts/includes/term_key.lua"
 
 local lease, term_key = unpack(KEYS)
 local token, revision, fields = ARGV[1], ARGV[2], {unpack(ARGV, 3)}
@@ -10,7 +11,10 @@ local refused = check_write(term_key)
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
-local term = redis.call('HMGET', term_key, 'token', 'holder', 'revision')
-if (term[1] or '0') ~= token or (holder and holder ~= term[2]) or (term[3] or '') ~= revision then return 0 end
+local term = read_fields(term_key, {'token', 'holder', 'revision'})
+if (term.token or '0') ~= token then return 0 end
+if holder and holder ~= term.holder then return 0 end
+if (term.revision or '') ~= revision then return 0 end
+
 redis.call('HSET', term_key, unpack(fields))
 return 1

@@ -17,7 +17,7 @@ local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
 local data_set = read_data_set(replicas)
 if type(data_set) == 'table' then return data_set end
-if holder ~= 'hold/' .. id or data_set ~= acknowledged then return held(lease, term_key, holder) end
+if holder ~= parked_by(id) or data_set ~= acknowledged then return held(lease, term_key, holder) end
 
 local recorded = redis.call('HMGET', term_key, 'longest')[1]
 longest = math.max(longest, tonumber(recorded) or 0)

@@ -15,15 +15,15 @@ local is_by_lease, id, token, leads_for = ARGV[1] == 'lease', ARGV[2], ARGV[3], 
 local words, first_command = ARGV, 5
 
 if is_by_lease then
-  local term = redis.call('HMGET', term_key, 'token', 'holder')
+  local term_token, term_holder = unpack(redis.call('HMGET', term_key, 'token', 'holder'))
   local holder = redis.call('GET', lease)
   -- The token alone proves nothing: a server that returns to a snapshot while its clock is behind issues it again.
-  if holder ~= id or term[2] ~= id or term[1] ~= token then
+  if holder ~= id or term_holder ~= id or term_token ~= token then
     -- A replica's data may be stale. This write changes nothing, but a replica refuses it.
     local probe = redis.pcall('HDEL', term_key, '')
     if type(probe) == 'table' and probe.err:find('READONLY You') then return redis.error_reply('READONLY this is a replica') end
-    if (tonumber(term[1]) or 0) > tonumber(token) then return false end
-    return redis.status_reply(term[1] and 'NO_LEASE' or 'NO_GROUP')
+    if (tonumber(term_token) or 0) > tonumber(token) then return false end
+    return redis.status_reply(term_token and 'NO_LEASE' or 'NO_GROUP')
   end
   -- The permission for PTTL is optional.
   local left = redis.pcall('PTTL', lease)

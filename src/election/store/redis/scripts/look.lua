@@ -8,6 +8,5 @@ local lease, term_key = unpack(KEYS)
 
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
--- It reads as a lease that is parked for a moment, so that the caller soon looks again.
-if unconfirmed_token(term_key, holder) then return {'held', 'hold/', RESERVED_RETRY_MS, ''} end
+if unconfirmed_token(term_key, holder) then return held_briefly() end
 return held(lease, term_key, holder)

@@ -11,14 +11,16 @@ local id, token, ttl = unpack(ARGV)
 local refused = check_write(term_key)
 if refused then return refused end
 
+-- Only the holder may renew, and only with the latest term's token.
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-local term = redis.call('HMGET', term_key, 'token', 'resign', 'runs')
-if holder ~= id or term[1] ~= token then return held(lease, term_key, holder) end
+local latest, resign, runs = unpack(redis.call('HMGET', term_key, 'token', 'resign', 'runs'))
+if holder ~= id or token ~= latest then return held(lease, term_key, holder) end
 
 local left = redis.call('PTTL', lease)
 redis.call('PEXPIRE', lease, ttl)
+
 -- If the leader of a group with runs dies, its run has ended about now.
-if term[3] then redis.call('HSET', term_key, 'renewed', redis.call('TIME')[1]) end
--- Somebody has asked this term's leader to step down.
-return {term[2] == token and 'resign' or 'renewed', left}
+if runs then redis.call('HSET', term_key, 'renewed', redis.call('TIME')[1]) end
+-- `resign` is the token of a term whose leader is asked to step down.
+return {resign == token and 'resign' or 'renewed', left}

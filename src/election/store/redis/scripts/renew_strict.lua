@@ -14,22 +14,26 @@ local id, token, ttl, replicas, acknowledged = ARGV[1], ARGV[2], ARGV[3], tonumb
 local refused = check_write(term_key)
 if refused then return refused end
 
+-- Only the holder may renew, and only with the latest term's token.
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-local term = redis.call('HMGET', term_key, 'token', 'resign', 'longest', 'runs')
-if holder ~= id or term[1] ~= token then return held(lease, term_key, holder) end
+local latest, resign, longest, runs = unpack(redis.call('HMGET', term_key, 'token', 'resign', 'longest', 'runs'))
+if holder ~= id or token ~= latest then return held(lease, term_key, holder) end
 
 local data_set, attached = read_data_set(replicas)
 if type(data_set) == 'table' then return data_set end
-local left = redis.call('PTTL', lease)
 
+local left = redis.call('PTTL', lease)
 redis.call('PEXPIRE', lease, ttl)
-if term[4] then redis.call('HSET', term_key, 'renewed', digits(math.floor(server_millis() / 1000))) end
+
+if runs then redis.call('HSET', term_key, 'renewed', digits(math.floor(server_millis() / 1000))) end
 redis.call('HSET', term_key, 'until', digits(server_millis() + ttl))
 -- A failover can keep a win and lose its confirmation.
 redis.call('HDEL', term_key, 'unconfirmed')
 -- The lease has survived a restart, a failover or a full sync, so the new data set counts as known from now on.
 if acknowledged == data_set and recorded_data_set(term_key) ~= data_set then record_data_set(term_key, data_set) end
-data_set = count_replicas(term_key, data_set, attached, replicas, tonumber(term[3]) or tonumber(ttl))
--- Somebody has asked this term's leader to step down.
-return {term[2] == token and 'resign' or 'renewed', left, data_set}
+data_set = count_replicas(term_key, data_set, attached, replicas, tonumber(longest) or tonumber(ttl))
+
+-- `resign` is the token of a term whose leader is asked to step down.
+if resign == token then return {'resign', left, data_set} end
+return {'renewed', left, data_set}

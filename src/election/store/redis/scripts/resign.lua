@@ -14,7 +14,7 @@ if refused then return refused end
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
 local answer = held(lease, term_key, holder)
-local token = answer[4]
+local token = held_token(answer)
 if token == '' then return answer end
 redis.call('HSET', term_key, 'resign', token, 'successor', token .. ' ' .. successor)
 if successor ~= '' then redis.call('HSET', term_key, 'ranked', 1) end

@@ -2,7 +2,7 @@
 -- nothing, but a server that has become a replica answers READONLY here, not "no" from old data. A term key of the
 -- wrong type is found before anything is written. And once a script has written, a server without free memory lets it
 -- finish.
-local function check_write(term_key)
-  local result = redis.pcall('HDEL', term_key, '')
-  return type(result) == 'table' and result or nil
+local function check_write(key)
+  local reply = redis.pcall('HDEL', key, '')
+  return type(reply) == 'table' and reply
 end

@@ -1,16 +1,31 @@
+-- Says who holds the lease. Names are short here, because a renewal sends `held` and must fit into one packet.
+
+-- The value with which this instance parks the lease. All versions treat such a holder as one without a term.
+local function parked_by(id) return 'hold/' .. id end
+
 -- Whether strict mode has parked the lease with this value, so that it has no leader.
-local function is_parked(holder)
-  return string.sub(holder, 1, 5) == 'hold/'
+local function is_parked(id) return id:find('^hold/') end
+
+-- Returns the reply that somebody holds the lease, or that it is parked: 'held', the lease's value, its PTTL, and the token
+-- or ''. A token is followed by the holder's replicas, longest ttl and ttl, and by any metadata in a list.
+-- `key` is the term key.
+local function held(lease, key, holder)
+  local id, token, replicas, longest, ttl, metadata, by =
+    unpack(redis.call('HMGET', key, 'holder', 'token', 'replicas', 'longest', 'ttl', 'metadata', 'metadata_by'))
+  local left = redis.call('PTTL', lease)
+
+  -- The term is an earlier holder's if the present one is a Go instance. A parked lease has no leader.
+  if id ~= holder or is_parked(holder) then return {'held', holder, left, ''} end
+
+  -- A leader without metadata leaves its predecessor's in place, so only metadata written by the holder counts.
+  return {'held', holder, left, token or '', replicas, longest, ttl, by == holder and {metadata} or nil}
 end
 
--- The reply that somebody holds the lease, or that it is parked: 'held', the lease's value, its PTTL, and the token or
--- ''. A token is followed by the holder's replicas, longest ttl and ttl, and by any metadata in a list.
--- The term key belongs to an earlier holder if the present one is a Go instance, and says nothing about a leader if the
--- lease is parked.
-local function held(lease, term_key, holder)
-  local term = redis.call('HMGET', term_key, 'holder', 'token', 'replicas', 'longest', 'ttl', 'metadata', 'metadata_by')
-  local left = redis.call('PTTL', lease)
-  if term[1] ~= holder or is_parked(holder) then return {'held', holder, left, ''} end
-  -- A leader without metadata leaves its predecessor's in place.
-  return {'held', holder, left, term[2] or '', term[3], term[4], term[5], term[7] == holder and {term[6]} or nil}
-end
+-- Returns the lease's PTTL and any ttl of its holder, from a reply of `held`.
+local function held_times(reply) return reply[3], tonumber(reply[7]) end
+
+-- Returns the token or '', from a reply of `held`.
+local function held_token(reply) return reply[4] end
+
+-- Returns a reply that looks like a parked lease that is about to end, so that the caller soon tries again.
+local function held_briefly() return {'held', 'hold/', RESERVED_RETRY_MS, ''} end
