@@ -1,23 +1,72 @@
--- The terms that have failed in a row, or were rejected. records/streak.rs has the format and the rule. Times are in µs.
+-- A streak counts the terms in a row that have failed (the field `streak`), were rejected by a fence (`rejected`), or were
+-- unstable (`unstable`). records/streak.rs has the rule. Times are in µs.
+--
+-- Its first line is `COUNT FIRST LAST LASTED`: how many terms, when the first and the last were counted, and how long the last
+-- one lasted. The latest errors follow, one on each line and the newest first. `unstable` has an average as LASTED, and no errors.
 --#include "../../../../../lua/time.lua"
 
-local SHORT_TERM, LONG_PAUSE, KEPT_ERRORS = 60000000, 300000000, 10
-
--- The streak, unless the latest term has ended it; and for how long that term has lasted.
-local function read_streak(term_key, field, now)
-  local stored, began = unpack(redis.call('HMGET', term_key, field, 'since'))
-  began = tonumber(began) or now
-  local count, since, last, lasted, errors = string.match(stored or '', '^(%d+) (%d+) (%d+) (%d+)(.*)$')
-  local has_ended = not count or began - last > LONG_PAUSE + lasted
-    or began > tonumber(last) and now - began > math.min(math.max(SHORT_TERM, 2 * lasted), LONGEST_TRIAL_US)
-  return not has_ended and {count = count, since = since, errors = errors}, math.max(now - began, 0)
+-- Returns a streak's parts as text, or nothing if it is missing or damaged.
+local function parse_streak(text)
+  local count, first, last, lasted, errors = string.match(text or '', '^(%d+) (%d+) (%d+) (%d+)(.*)$')
+  if not count then return end
+  return {count = count, first = first, last = last, lasted = lasted, errors = errors}
 end
 
+-- Returns a streak's first line.
+local function pack_streak(count, first, last, lasted)
+  return table.concat({count, first, last, lasted}, ' ')
+end
+
+-- Returns LAST, or nil if the streak is missing or damaged.
+local function streak_last(text)
+  local last = string.match(text or '', '^%d+ %d+ (%d+)')
+  return last and tonumber(last)
+end
+
+-- Returns LASTED, which ends the line before the errors, or 0 if the streak is damaged.
+local function streak_lasted(text)
+  return tonumber(text:match('(%d+)\n') or 0)
+end
+
+-- Whether the latest term, which began at `began`, has ended the streak: it came after a long pause, or has lasted long enough.
+local function has_streak_ended(streak, began, now)
+  local LONG_PAUSE = 300000000
+  local SHORTEST_TRIAL = 60000000
+
+  local pause = began - streak.last
+  if pause > LONG_PAUSE + streak.lasted then return true end
+
+  local is_new_term = pause > 0
+  local trial = math.min(math.max(SHORTEST_TRIAL, 2 * streak.lasted), LONGEST_TRIAL_US)
+  return is_new_term and now - began > trial
+end
+
+-- Returns a streak's lines of errors, with this message in front and without the oldest if there are too many.
+local function prepend_error(errors, message)
+  local KEPT_ERRORS = 10
+
+  local newest = string.gsub(message, '\n', ' ')
+  local lines = {newest}
+  for line in string.gmatch(errors, '[^\n]+') do
+    if #lines < KEPT_ERRORS then table.insert(lines, line) end
+  end
+  return table.concat(lines, '\n')
+end
+
+-- Adds the latest term and its error to the streak in this field, or starts a new streak with them.
 local function extend_streak(term_key, field, now, message)
-  local streak, lasted = read_streak(term_key, field, now)
-  streak = streak or {count = 0, since = digits(now), errors = ''}
-  local head = {digits(streak.count + 1), streak.since, digits(now), digits(lasted < LONGEST_TRIAL_US and lasted or 0)}
-  local lines = {table.concat(head, ' '), (string.gsub(message, '\n', ' '))}
-  for line in string.gmatch(streak.errors, '[^\n]+') do lines[#lines + 1] = line end
-  redis.call('HSET', term_key, field, table.concat(lines, '\n', 1, math.min(#lines, 1 + KEPT_ERRORS)))
+  local stored, since = unpack(redis.call('HMGET', term_key, field, 'since'))
+  local began = tonumber(since) or now
+  local streak = parse_streak(stored)
+  if not streak or has_streak_ended(streak, began, now) then
+    streak = {count = 0, first = digits(now), errors = ''}
+  end
+
+  -- A very long term is no sign of a repeating fault, so it must not lengthen the next one's trial.
+  local lasted = math.max(now - began, 0)
+  local is_within_trial = lasted < LONGEST_TRIAL_US
+  if not is_within_trial then lasted = 0 end
+
+  local first_line = pack_streak(digits(streak.count + 1), streak.first, digits(now), digits(lasted))
+  redis.call('HSET', term_key, field, first_line .. '\n' .. prepend_error(streak.errors, message))
 end

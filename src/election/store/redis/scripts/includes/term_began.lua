@@ -2,20 +2,34 @@
 --#include "../../../../../lua/time.lua"
 --#include "held.lua"
 --#include "terms.lua"
+--#include "streak.lua"
 
--- Tells `problems` whether the terms before this one were unstable. The field has the format of `streak`.
+-- Whether the group is still unstable, judging by its streak alone. Equals that have had more short terms than a deploy
+-- explains stay unstable with each further one. Their successor then need not wait while dozens of terms are read again.
+local function stays_unstable(streak, last, now, standbys)
+  if last.runs or last.ranked then return false end
+
+  local exceeds_deploy = tonumber(streak.count) > standbys + 2
+  local was_short = math.abs(now - streak.last) < SHORT_TERM_US
+  return exceeds_deploy and was_short
+end
+
+-- Updates the streak `unstable`, which tells `problems` whether the terms before this one were unstable.
 local function record_instability(term_key, last, now, standbys)
-  local count, first, latest, lasted = (last.unstable or ''):match('^(%d+) (%d+) (%d+) (%d+)')
-  -- Equals that have had more such terms than a deploy explains stay unstable with each further short term. Their
-  -- successor then need not wait while dozens of terms are read again.
-  local continues = count and tonumber(count) > standbys + 2 and math.abs(now - latest) < SHORT_TERM_US
-  if last.runs or last.ranked or not continues then
-    local since
-    count, since = unstable_terms(term_key, now)
-    if not count then return last.unstable and redis.call('HDEL', term_key, 'unstable') end
-    first, lasted = first or since, digits((now - since) / count)
+  local streak = parse_streak(last.unstable)
+  if streak and stays_unstable(streak, last, now, standbys) then
+    redis.call('HSET', term_key, 'unstable', pack_streak(streak.count, streak.first, now, streak.lasted))
+    return
   end
-  redis.call('HSET', term_key, 'unstable', table.concat({count, first, now, lasted}, ' '))
+
+  local count, first = unstable_terms(term_key, now)
+  if count then
+    local average = digits((now - first) / count)
+    if streak then first = streak.first end
+    redis.call('HSET', term_key, 'unstable', pack_streak(count, first, now, average))
+  elseif last.unstable then
+    redis.call('HDEL', term_key, 'unstable')
+  end
 end
 
 local function record_term(term_key, caller, last, token, since, standbys)

@@ -1,11 +1,12 @@
 -- Records in the term key that a term has ended. store/record.rs has the format.
 --#include "../../../../../lua/time.lua"
+--#include "streak.lua"
 
 local function record_end(key, token, since, reason)
   local now = server_micros()
   local count, streak = unpack(redis.call('HMGET', key, 'terms', 'streak'))
   -- A term that has outlasted the failed one by a minute ends a streak, or the next term would have to prove itself again.
-  if streak and now - since > 6e7 + (streak:match('%d+\n') or 0) and reason ~= 'lead_ended' and reason ~= 'silent' then
+  if streak and now - since > 6e7 + streak_lasted(streak) and reason ~= 'lead_ended' and reason ~= 'silent' then
     redis.call('HDEL', key, 'streak')
   end
   if not count then return end
