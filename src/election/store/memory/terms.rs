@@ -1,4 +1,4 @@
-//! What `terms.lua` and `turn.lua` do, for the embedded store and the simulation. Times are Unix times.
+//! What `terms.lua`, `stability.lua` and `turn.lua` do, for the embedded store and the simulation. Times are Unix times.
 //!
 //! The history of terms decides two exceptions to the ranking of standbys. `rules/succession.rs` has the rules.
 //!

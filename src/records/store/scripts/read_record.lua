@@ -5,21 +5,40 @@
 --#include "../../../lua/time.lua"
 --#include "../../../election/store/redis/scripts/includes/check_write.lua"
 --#include "../../../election/store/redis/scripts/includes/unconfirmed.lua"
+--#include "../../../election/store/redis/scripts/includes/held.lua"
+--#include "../../../election/store/redis/scripts/includes/terms.lua"
 
 local refuses_replica, fields = ARGV[1] == '1', {unpack(ARGV, 2)}
 
+-- Changes the values of `fields` so that the win with this token reads as a parked lease, and is not in the history.
+local function hide_win(values, token, parked_holder)
+  for at, value in ipairs(values) do
+    if value and fields[at] == 'holder' then
+      values[at] = parked_holder
+    elseif value and is_term_entry(fields[at], value, token) then
+      values[at] = false
+    end
+  end
+end
+
+-- Returns one group's part of the reply.
 local function read_group(lease, term_key)
-  local holder, values = redis.call('GET', lease), redis.call('HMGET', term_key, unpack(fields))
+  local holder = redis.call('GET', lease)
+  local values = redis.call('HMGET', term_key, unpack(fields))
+
   -- An unconfirmed win reads as a parked lease, except for a writer, which knows whether it leads.
-  local unconfirmed = not refuses_replica and unconfirmed_token(term_key, holder)
-  if unconfirmed then holder = 'hold/' .. holder end
+  local is_reader = not refuses_replica
+  local unconfirmed = is_reader and unconfirmed_token(term_key, holder)
+  if unconfirmed then
+    holder = parked_by(holder)
+    hide_win(values, unconfirmed, holder)
+  end
 
   local found = {}
-  for at, value in ipairs(values) do
-    local field = fields[at]
-    if value and not (unconfirmed and field:find('^term:') and value:match('^%d+') == unconfirmed) then
-      found[#found + 1] = field
-      found[#found + 1] = unconfirmed and field == 'holder' and holder or value
+  for at = 1, #values do
+    if values[at] then
+      found[#found + 1] = fields[at]
+      found[#found + 1] = values[at]
     end
   end
   return {holder, redis.call('PTTL', lease), found}

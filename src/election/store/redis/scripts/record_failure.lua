@@ -5,6 +5,8 @@
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/streak.lua"
+--#include "includes/term_key.lua"
+--#include "includes/terms.lua"
 
 local lease, term_key = unpack(KEYS)
 local id, token, reason, message = unpack(ARGV)
@@ -12,14 +14,13 @@ local id, token, reason, message = unpack(ARGV)
 local refused = check_write(term_key)
 if refused then return refused end
 
-local term = redis.call('HMGET', term_key, 'token', 'holder', 'terms')
-if term[1] ~= token or term[2] ~= id then return {'ghost'} end
+local term = read_fields(term_key, {'token', 'holder', 'terms'})
+if term.token ~= token or term.holder ~= id then return {'ghost'} end
+
 local now = server_micros()
 extend_streak(term_key, 'streak', now, message)
 redis.call('HSET', term_key, 'failure', token .. ' ' .. digits(now) .. ' ' .. id .. '\n' .. message)
 
 -- The history gets the reason now, because a job that hangs prevents the release.
-local field = 'term:' .. (tonumber(term[3]) or 0) % RING_SIZE
-local start = (redis.call('HMGET', term_key, field)[1] or ''):match('^(' .. token .. ' %d+ %- )open ')
-if start then redis.call('HSET', term_key, field, start .. reason .. ' ' .. id) end
+write_term_ending(term_key, tonumber(term.terms) or 0, token, reason, id)
 return {'recorded'}

@@ -3,6 +3,8 @@
 -- ARGV: id, token.
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
+--#include "includes/term_key.lua"
+--#include "includes/terms.lua"
 
 local lease, term_key = unpack(KEYS)
 local id, token = unpack(ARGV)
@@ -11,17 +13,16 @@ local refused = check_write(term_key)
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
-local term = redis.call('HMGET', term_key, 'token', 'holder', 'terms')
-if holder and (holder ~= id or term[1] ~= token) then return held(lease, term_key, holder) end
-
+local term = read_fields(term_key, {'token', 'holder', 'terms'})
+local is_own_lease = holder == id and term.token == token
+if holder and not is_own_lease then return held(lease, term_key, holder) end
 redis.call('DEL', lease)
-if term[1] == token and term[2] == id then
-  -- All versions treat a holder with this prefix as one without a term.
-  redis.call('HSET', term_key, 'holder', 'hold/' .. id, 'until', '0')
-  local field = 'term:' .. (tonumber(term[3]) or 0) % RING_SIZE
-  if (redis.call('HMGET', term_key, field)[1] or ''):match('^%d+') == token then
-    redis.call('HDEL', term_key, field)
-    redis.call('HSET', term_key, 'terms', term[3] - 1)
-  end
+
+local is_own_term = term.holder == id and term.token == token
+if is_own_term then
+  -- All versions treat a parked holder as one without a term.
+  redis.call('HSET', term_key, 'holder', parked_by(id), 'until', '0')
+  remove_newest_term(term_key, term.terms, token)
 end
-return {holder and 'released' or 'vacant'}
+if not holder then return {'vacant'} end
+return {'released'}

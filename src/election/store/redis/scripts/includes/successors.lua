@@ -1,6 +1,7 @@
 -- Reads and ranks the standbys. store/standbys.rs has the format, and succession.rs the rules.
 --#include "slots.lua"
 --#include "terms.lua"
+--#include "stability.lua"
 
 -- Returns the live standbys with their ranks, the best first, and the id that a resignation has asked for. Chance
 -- orders equals. Returns nothing for an unstable group, unless a successor was asked for.

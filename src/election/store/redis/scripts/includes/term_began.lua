@@ -1,15 +1,17 @@
--- Records that a term begins. store/record.rs has the format, and attempt.lua reads `last`.
+-- Records in the history that a term begins. `last` has the term key's fields from before the win, and `standbys` is a count.
 --#include "../../../../../lua/time.lua"
 --#include "held.lua"
 --#include "terms.lua"
 --#include "streak.lua"
+--#include "rank.lua"
+--#include "stability.lua"
 
 -- Whether the group is still unstable, judging by its streak alone. Equals that have had more short terms than a deploy
 -- explains stay unstable with each further one. Their successor then need not wait while dozens of terms are read again.
 local function stays_unstable(streak, last, now, standbys)
   if last.runs or last.ranked then return false end
 
-  local exceeds_deploy = tonumber(streak.count) > standbys + 2
+  local exceeds_deploy = tonumber(streak.count) > standbys + NON_STANDBYS
   local was_short = math.abs(now - streak.last) < SHORT_TERM_US
   return exceeds_deploy and was_short
 end
@@ -32,24 +34,35 @@ local function record_instability(term_key, last, now, standbys)
   end
 end
 
+-- Returns the number in the field `terms`, or 0 if that is missing, damaged or too long to be exact.
+local function parse_term_count(text)
+  local MOST_DIGITS = 14
+  if not text or #text > MOST_DIGITS or not text:find('^%d+$') then return 0 end
+  return tonumber(text)
+end
+
+-- Adds the previous term to the history if it is missing, since older versions record no terms. Returns the count of terms.
+local function complete_history(term_key, last)
+  local count = parse_term_count(last.terms)
+  local is_recorded = read_term_token(term_key, count) == last.token
+  local had_leader = last.token and last.since and last.holder and not is_parked(last.holder)
+  if is_recorded or not had_leader then return count end
+
+  append_term(term_key, count + 1, last.token, last.since, 'unknown', last.holder)
+  return count + 1
+end
+
+-- Adds the caller's new term to the history. Shards have none.
 local function record_term(term_key, caller, last, token, since, standbys)
   if caller.kind == 'shards' then return end
   pcall(record_instability, term_key, last, since, standbys)
   redis.call('HSET', term_key, 'name', caller.name, 'kind', caller.kind)
-  local count = last.terms and #last.terms < 15 and tonumber(last.terms:match('^%d+$') or '') or 0
-  local function append(...)
-    count = count + 1
-    redis.call('HSET', term_key, 'terms', digits(count), 'term:' .. count % RING_SIZE, table.concat({...}, ' '))
-  end
-  -- Older versions record no terms.
-  local newest = redis.call('HMGET', term_key, 'term:' .. count % RING_SIZE)[1] or ''
-  if last.token and last.since and last.holder and not is_parked(last.holder) and newest:match('^%d+') ~= last.token then
-    append(last.token, last.since, '- unknown', last.holder)
-  end
-  append(token, since, '- open', caller.id)
-  if caller.rank ~= DEFAULT_RANK then redis.call('HSET', term_key, 'ranked', 1) end
+
+  local number = complete_history(term_key, last) + 1
+  append_term(term_key, number, token, since, 'open', caller.id)
+
+  local has_rank = caller.rank ~= DEFAULT_RANK
+  if has_rank then redis.call('HSET', term_key, 'ranked', 1) end
   -- Up to two standbys make no difference to what is unstable.
-  if caller.rank ~= DEFAULT_RANK or standbys > 2 then
-    redis.call('HSET', term_key, 'rank:' .. count % RING_SIZE, token .. ' ' .. caller.rank .. ' ' .. standbys)
-  end
+  if has_rank or standbys > 2 then write_term_rank(term_key, number, token, caller.rank, standbys) end
 end

@@ -1,20 +1,26 @@
--- Records in the term key that a term has ended. store/record.rs has the format.
+-- Records in the term key that a term has ended. Times are in µs.
 --#include "../../../../../lua/time.lua"
 --#include "streak.lua"
+--#include "terms.lua"
 
-local function record_end(key, token, since, reason)
+-- Whether a released term ends the streak of failures: it has outlasted the last failed term by a minute, and has not failed.
+-- Without this rule, the next term would have to prove itself again.
+local function has_recovered(streak, lasted, reason)
+  local MINUTE = 6e7
+  if reason == 'lead_ended' or reason == 'silent' then return false end
+  return lasted > streak_lasted(streak) + MINUTE
+end
+
+-- Records the end of the latest term in the history, and deletes the streaks that it ends.
+local function record_end(term_key, token, since, reason)
   local now = server_micros()
-  local count, streak = unpack(redis.call('HMGET', key, 'terms', 'streak'))
-  -- A term that has outlasted the failed one by a minute ends a streak, or the next term would have to prove itself again.
-  if streak and now - since > 6e7 + streak_lasted(streak) and reason ~= 'lead_ended' and reason ~= 'silent' then
-    redis.call('HDEL', key, 'streak')
-  end
-  if not count then return end
-  -- Such a term is healthy, however short it was. A job that works in rounds has no other success.
-  if reason == 'stepped_down' then redis.call('HDEL', key, 'unstable', 'streak') end
-  if reason == 'resigned' then redis.call('HDEL', key, 'unstable') end
-  local field = 'term:' .. count % RING_SIZE
-  local id = (redis.call('HMGET', key, field)[1] or ''):match('^' .. token .. ' %d+ %- %S+ (.*)$')
-  if not id then return end
-  redis.call('HSET', key, field, table.concat({token, since, digits(now), reason, id}, ' '))
+  local newest, streak = unpack(redis.call('HMGET', term_key, 'terms', 'streak'))
+  if streak and has_recovered(streak, now - since, reason) then redis.call('HDEL', term_key, 'streak') end
+  -- Shards have no history.
+  if not newest then return end
+
+  -- A term that ends on purpose is healthy, however short it was. A job that works in rounds has no other success.
+  if reason == 'stepped_down' then redis.call('HDEL', term_key, 'unstable', 'streak') end
+  if reason == 'resigned' then redis.call('HDEL', term_key, 'unstable') end
+  close_term(term_key, newest, token, since, now, reason)
 end

@@ -3,9 +3,6 @@
 --#include "terms.lua"
 --#include "successors.lua"
 
--- A rank's priority follows its five digits for failures.
-local function priority(rank) return rank:sub(6) end
-
 -- If the latest terms were short or have failed, and no deploy explains that, returns the lowest priority among them.
 local function lowest_of_short_terms(term_key, last, now)
   local lowest, has_led, has_repeated, instances = nil, {}, false, 0
