@@ -4,6 +4,7 @@
 -- Returns 'vacant', or what includes/held.lua returns.
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
+--#include "includes/successor.lua"
 
 local lease, term_key = unpack(KEYS)
 local successor = unpack(ARGV)
@@ -16,6 +17,7 @@ if not holder then return {'vacant'} end
 local answer = held(lease, term_key, holder)
 local token = held_token(answer)
 if token == '' then return answer end
-redis.call('HSET', term_key, 'resign', token, 'successor', token .. ' ' .. successor)
+
+redis.call('HSET', term_key, 'resign', token, 'successor', pack_successor(token, successor))
 if successor ~= '' then redis.call('HSET', term_key, 'ranked', 1) end
 return answer

@@ -4,6 +4,7 @@
 -- Returns 'volunteered' if the leader should make way, or else 'recorded'.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
+--#include "includes/successor.lua"
 
 local lease, term_key = unpack(KEYS)
 local token, lasted, key = ARGV[1], tonumber(ARGV[2]), ARGV[3]
@@ -29,7 +30,8 @@ if age < YOUNGEST_VOLUNTEER_MS or reached_key ~= key then return {'recorded'} en
 
 -- Other standbys may be locked out too, so the volunteer goes first, unless an operator has named a successor.
 -- A crontab's record has no token, and gets no successor.
-if current_token == token and (successor or ''):match('^(%d+) .') ~= token then
-  redis.call('HSET', term_key, 'successor', token .. ' ' .. volunteer, 'ranked', 1)
+local named_in_term = parse_successor(successor)
+if current_token == token and named_in_term ~= token then
+  redis.call('HSET', term_key, 'successor', pack_successor(token, volunteer), 'ranked', 1)
 end
 return {'volunteered'}

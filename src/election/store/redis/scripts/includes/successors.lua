@@ -2,6 +2,7 @@
 --#include "slots.lua"
 --#include "terms.lua"
 --#include "stability.lua"
+--#include "successor.lua"
 
 -- Returns the live standbys with their ranks, the best first, and the id that a resignation has asked for. Chance
 -- orders equals. Returns nothing for an unstable group, unless a successor was asked for.
@@ -17,7 +18,7 @@ local function ranked(term_key, now, after_outage)
     end
   end
   local found = redis.call('HMGET', term_key, unpack(fields))
-  local token, requested = (found[2] or ''):match('^(%d+) (.+)')
+  local token, requested = parse_successor(found[2])
   requested = token == found[1] and requested
   -- Among equals, chance decides anyway, so short terms need not cost the group its quick handover.
   if not requested and unstable_terms(term_key, now * 1000, not found[3]) then return end

@@ -2,33 +2,63 @@
 --#include "../../../../../lua/time.lua"
 --#include "terms.lua"
 --#include "successors.lua"
+--#include "rank.lua"
+--#include "stability.lua"
+--#include "successor.lua"
 
 -- If the latest terms were short or have failed, and no deploy explains that, returns the lowest priority among them.
-local function lowest_of_short_terms(term_key, last, now)
-  local lowest, has_led, has_repeated, instances = nil, {}, false, 0
+-- It reads back from the term with the number `newest`.
+local function lowest_of_short_terms(term_key, newest, now)
+  local lowest
+  local has_led = {}
+  local any_led_twice = false
+  local instances = 0
   for count = 1, RING_SIZE do
-    local term = read_term(term_key, last + 1 - count)
-    if not term or now - term.since >= UNSTABLE_PERIOD_US or term.lasted >= SHORT_TERM_US and not term.has_failed then return end
+    local term = read_term(term_key, newest + 1 - count)
+    if not term or now - term.since >= UNSTABLE_PERIOD_US then return end
+    if term.lasted >= SHORT_TERM_US and not term.has_failed then return end
+
     if not lowest or priority(term.rank) < lowest then lowest = priority(term.rank) end
-    -- A deploy stops each instance once: the standbys, the leader, and one that is restarting.
-    has_repeated, has_led[term.id] = has_repeated or has_led[term.id], true
-    instances = math.max(instances, term.standbys + 2)
-    if count >= UNSTABLE_TERMS and (has_repeated or count > instances) then return lowest end
+    if has_led[term.id] then any_led_twice = true end
+    has_led[term.id] = true
+    instances = math.max(instances, term.standbys + NON_STANDBYS)
+
+    -- A deploy stops each instance only once.
+    local may_be_deploy = count <= instances and not any_led_twice
+    if count >= UNSTABLE_TERMS and not may_be_deploy then return lowest end
   end
 end
 
--- If a turn is due after the term with this token, names its standby as a resignation would.
-local function give_turn(term_key, token)
-  local last, successor, has_ranks = unpack(redis.call('HMGET', term_key, 'terms', 'successor', 'ranked'))
-  if not has_ranks then return end
-  local named_in, oldest = (successor or ''):match('^(%d+) .'), read_term(term_key, last + 1 - TERMS_PER_TURN)
-  if named_in and (not oldest or tonumber(named_in) >= tonumber(oldest.token)) then return end
+-- Whether this value of the field `successor` may be from one of the last TERMS_PER_TURN terms.
+local function is_recent_successor(term_key, newest, successor)
+  local oldest = read_term(term_key, newest + 1 - TERMS_PER_TURN)
+  local token = parse_successor(successor)
+  if not token then return false end
+  return not oldest or tonumber(token) >= tonumber(oldest.token)
+end
 
-  local lowest, lower = lowest_of_short_terms(term_key, last, server_micros()), {}
-  for _, standby in ipairs(lowest and ranked(term_key, server_millis()) or {}) do
-    if priority(standby.rank) < lowest then lower[#lower + 1] = standby.id end
+-- Returns the sorted ids of the standbys whose priority is below this limit.
+local function standbys_below(term_key, limit)
+  local standbys = ranked(term_key, server_millis()) or {}
+  local ids = {}
+  for _, standby in ipairs(standbys) do
+    if priority(standby.rank) < limit then table.insert(ids, standby.id) end
   end
-  if #lower == 0 then return end
-  table.sort(lower)
-  redis.call('HSET', term_key, 'successor', token .. ' ' .. lower[token % #lower + 1])
+  table.sort(ids)
+  return ids
+end
+
+-- If a turn is due after the term with this token, names a standby with a lower priority as its successor.
+local function give_turn(term_key, token)
+  local newest, successor, has_ranks = unpack(redis.call('HMGET', term_key, 'terms', 'successor', 'ranked'))
+  if not has_ranks or is_recent_successor(term_key, newest, successor) then return end
+
+  local lowest = lowest_of_short_terms(term_key, newest, server_micros())
+  if not lowest then return end
+  local ids = standbys_below(term_key, lowest)
+  if #ids == 0 then return end
+
+  -- The token stands in for a random number.
+  local chosen = ids[token % #ids + 1]
+  redis.call('HSET', term_key, 'successor', pack_successor(token, chosen))
 end
