@@ -1,4 +1,4 @@
-//! What `standbys.lua`, `reserve.lua` and `successors.lua` do, for the embedded store and the simulation. Times are Unix times.
+//! What `standbys.lua`, `reserve.lua` and `ranking.lua` do, for the embedded store and the simulation. Times are Unix times.
 //!
 //! A *standby* is a candidate that does not lead. The standby with the best rank should lead next, unless another was
 //! *requested* by name. `after_outage` means that the caller's calls were failing a moment ago, so better instances may

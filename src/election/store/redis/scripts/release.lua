@@ -8,7 +8,7 @@
 --#include "includes/held.lua"
 --#include "includes/skip_tokens.lua"
 --#include "includes/term_ended.lua"
---#include "includes/successors.lua"
+--#include "includes/wake.lua"
 --#include "includes/turn.lua"
 
 local lease, term_key = unpack(KEYS)

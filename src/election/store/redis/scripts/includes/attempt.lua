@@ -41,7 +41,7 @@ end
 -- If a better standby should get the free lease, records the caller as a standby and returns the script's reply.
 local function give_way(lease, term_key, caller, last, now_ms)
   -- A damaged record must not stop the election.
-  local ok, reserved = pcall(is_reserved, lease, term_key, caller, last, now_ms)
+  local ok, reserved = pcall(reserve, lease, term_key, caller, last, now_ms)
   if not (ok and reserved) then return end
   pcall(record_standby, term_key, caller, RESERVED_RETRY_MS)
   -- The reply looks like a lease without a leader that is about to end, so the caller soon tries again.

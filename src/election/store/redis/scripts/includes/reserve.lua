@@ -1,35 +1,60 @@
--- Reserves a free lease for the best standby. follow.lua describes a caller, and attempt.lua reads `last`.
+-- Reserves a free lease for the best standby. succession.rs has the rules. Times are in ms.
+-- follow.lua describes a caller, and `last` has the term key's fields from before its attempt.
+--
+-- The field `reserved` is `TOKEN SINCE`: after which term the lease was reserved, and since when.
 --#include "../../../../../lua/time.lua"
+--#include "rank.lua"
+--#include "ranking.lua"
+--#include "standbys.lua"
 --#include "terms.lua"
---#include "successors.lua"
+--#include "wake.lua"
 
--- The last leader, if an outage may have ended its term. It has no entry as a standby until it returns.
-local function cut_off_leader(term_key, last)
+-- Adds the last leader to the standbys, if an outage may have ended its term. It has no entry of its own until it returns.
+local function add_cut_off_leader(term_key, last, standbys)
+  local OUTAGE_ENDINGS = {open = true, expired = true, lost = true, renew_error = true}
   local term = read_term(term_key, tonumber(last.terms) or 0)
-  local endings = {open = true, expired = true, lost = true, renew_error = true}
-  return term and endings[term.ending] and {id = term.id, rank = term.rank, seen = 0}
+  if term and OUTAGE_ENDINGS[term.ending] then table.insert(standbys, {id = term.id, rank = term.rank, seen = 0}) end
 end
 
--- Whether the free lease is reserved for a better instance than the caller.
-local function is_reserved(lease, term_key, caller, last, now)
+-- Whether the caller must still wait for this standby, if the lease was reserved at `since`.
+local function must_wait_for(standby, caller, since, now)
+  if standby.rank <= caller.rank or standby.id == caller.id then return false end
+
+  local limit = RESERVATION_MS
+  if caller.after_outage and priority(standby.rank) > priority(caller.rank) then limit = OUTAGE_RESERVATION_MS end
+  local has_answered = tonumber(standby.seen) >= since
+  if has_answered then limit = limit + RESERVATION_MS end
+  return math.abs(now - since) < limit
+end
+
+-- Returns since when the lease is reserved after the term with this token, or nothing if it is not.
+local function read_reservation(term_key, token)
+  local text = redis.call('HMGET', term_key, 'reserved')[1] or ''
+  local after_token, since = text:match('^(%d+) (%d+)$')
+  if after_token == token then return tonumber(since) end
+end
+
+-- Reserves the free lease if the caller must wait for better standbys, and wakes them once. Returns whether it is reserved.
+local function reserve(lease, term_key, caller, last, now)
   local are_all_equal = caller.rank == DEFAULT_RANK and not last.ranked
   if caller.kind == 'shards' or are_all_equal then return false end
-  local standbys, requested = ranked(term_key, now, caller.after_outage)
-  if not standbys or caller.id == requested then return false end
-  if caller.after_outage then standbys[#standbys + 1] = cut_off_leader(term_key, last) end
+
+  local standbys, successor = ranked(term_key, now, caller.after_outage)
+  if not standbys or caller.id == successor then return false end
+  if caller.after_outage then add_cut_off_leader(term_key, last, standbys) end
 
   local token = last.token or '0'
-  local after, recorded = (redis.call('HMGET', term_key, 'reserved')[1] or ''):match('^(%d+) (%d+)$')
-  local since, has_better = after == token and tonumber(recorded) or now, false
-  for _, it in ipairs(standbys) do
-    -- A rank's priority follows its five digits for failures.
-    local limit = caller.after_outage and it.rank:sub(6) > caller.rank:sub(6) and OUTAGE_RESERVATION_MS or RESERVATION_MS
-    if tonumber(it.seen) >= since then limit = limit + RESERVATION_MS end
-    if it.rank > caller.rank and it.id ~= caller.id and math.abs(now - since) < limit then
-      has_better = true
-      if after ~= token then wake(lease, it.id, token) end
+  local since = read_reservation(term_key, token)
+  local is_new = not since
+  if is_new then since = now end
+
+  local is_reserved = false
+  for _, standby in ipairs(standbys) do
+    if must_wait_for(standby, caller, since, now) then
+      is_reserved = true
+      if is_new then wake(lease, standby.id, token) end
     end
   end
-  if has_better then redis.call('HSET', term_key, 'reserved', token .. ' ' .. digits(since)) end
-  return has_better
+  if is_reserved then redis.call('HSET', term_key, 'reserved', token .. ' ' .. digits(since)) end
+  return is_reserved
 end

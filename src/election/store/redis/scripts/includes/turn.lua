@@ -1,7 +1,7 @@
 -- Gives a lower priority a turn, so that leaders who keep stepping down starve nobody. succession.rs has the rule.
 --#include "../../../../../lua/time.lua"
 --#include "terms.lua"
---#include "successors.lua"
+--#include "ranking.lua"
 --#include "rank.lua"
 --#include "stability.lua"
 --#include "successor.lua"
