@@ -2,14 +2,18 @@
 -- KEYS: lease, term.
 -- ARGV: the fields of a caller, which includes/follow.lua describes.
 -- Returns 'won', the token and the time (µs); what `stand_by` returns; or 'ghost' for an outdated attempt.
+--#include "includes/check_write.lua"
 --#include "includes/follow.lua"
 
 local lease, term_key = unpack(KEYS)
 local caller = new_caller(unpack(ARGV))
 
-local reply, holder = follow(lease, term_key, caller)
-if reply then return reply end
+local refused = check_write(term_key)
+if refused then return refused end
 
--- Included only here, so that a follower does not pay for these definitions.
+local holder = redis.call('GET', lease)
+-- `acquire` starts with the same check. Here it saves a follower the cost of the definitions below.
+if holder and holder ~= caller.id then return stand_by(lease, term_key, caller, holder) end
+
 --#include "includes/attempt.lua"
 return acquire(lease, term_key, caller, holder)

@@ -1,15 +1,20 @@
 -- Tries to win the lease in strict mode, and may park it instead.
 -- KEYS: lease, term.
 -- ARGV: the fields of a caller, which includes/follow.lua describes.
+--#include "includes/check_write.lua"
 --#include "includes/follow.lua"
+--#include "includes/held.lua"
 
 local lease, term_key = unpack(KEYS)
 local caller = new_caller(unpack(ARGV))
 
-local reply, holder = follow(lease, term_key, caller)
-if reply then return reply end
+local refused = check_write(term_key)
+if refused then return refused end
 
--- Included only here, so that a follower does not pay for these definitions.
---#include "includes/attempt.lua"
---#include "includes/park.lua"
-return acquire(lease, term_key, caller, holder, park)
+local holder = redis.call('GET', lease)
+-- `acquire_strict` starts with the same check. Here it saves a follower the cost of the definitions below.
+local is_own_lease = holder == caller.id or holder == parked_by(caller.id)
+if holder and not is_own_lease then return stand_by(lease, term_key, caller, holder) end
+
+--#include "includes/attempt_strict.lua"
+return acquire_strict(lease, term_key, caller, holder)

@@ -1,6 +1,7 @@
 -- A session's first attempt: does what acquire.lua does, and reads the eviction policy.
 -- KEYS: lease, term.
 -- ARGV: the fields of a caller, which includes/follow.lua describes.
+--#include "includes/check_write.lua"
 --#include "includes/follow.lua"
 --#include "includes/attempt.lua"
 --#include "includes/eviction.lua"
@@ -8,5 +9,13 @@
 local lease, term_key = unpack(KEYS)
 local caller = new_caller(unpack(ARGV))
 
-local reply, holder = follow(lease, term_key, caller)
-return with_eviction_policy(reply or acquire(lease, term_key, caller, holder))
+-- Tries to win the lease, and returns what acquire.lua would.
+local function attempt()
+  local refused = check_write(term_key)
+  if refused then return refused end
+
+  local holder = redis.call('GET', lease)
+  return acquire(lease, term_key, caller, holder)
+end
+
+return with_eviction_policy(attempt())

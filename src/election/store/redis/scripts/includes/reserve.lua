@@ -58,3 +58,13 @@ local function reserve(lease, term_key, caller, last, now)
   if is_reserved then redis.call('HSET', term_key, 'reserved', token .. ' ' .. digits(since)) end
   return is_reserved
 end
+
+-- If a better standby should get the free lease, records the caller as a standby and returns true.
+local function give_way(lease, term_key, caller, last, now)
+  -- A damaged record must not stop the election.
+  local ok, is_reserved = pcall(reserve, lease, term_key, caller, last, now)
+  if not ok or not is_reserved then return false end
+
+  pcall(record_standby, term_key, caller, RESERVED_RETRY_MS)
+  return true
+end

@@ -90,7 +90,7 @@ end
 local function write_slot(term_key, slot, caller, now, lifetime)
   local seen = digits(now)
   local entry = string.format('%s %d ', seen, lifetime) .. caller.id
-  if caller.metadata ~= '' then entry = entry .. '\n' .. caller.metadata:sub(2) end
+  if caller.metadata then entry = entry .. '\n' .. caller.metadata end
   redis.call('HSET', term_key, slot, entry)
 
   if caller.rank ~= DEFAULT_RANK then

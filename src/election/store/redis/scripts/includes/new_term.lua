@@ -1,0 +1,94 @@
+-- Plans the term that an attempt would begin, and writes it. Nothing here touches the lease. follow.lua describes a caller.
+-- A planned term is a table of:
+--   token    its fencing token
+--   since    when it begins, in µs and as text
+--   now_ms   the same time, in ms and as a number
+--   last     the term key's fields before this attempt
+--#include "../../../../../lua/time.lua"
+--#include "held.lua"
+--#include "slots.lua"
+--#include "term_began.lua"
+--#include "term_key.lua"
+
+-- Whether the caller has moved on to a later attempt. If this one won now, nobody would know of its term.
+local function is_outdated(caller, last)
+  local is_own = last.holder == caller.id or last.holder == parked_by(caller.id)
+  return is_own and tonumber(caller.attempt) <= (tonumber(last.attempt) or 0)
+end
+
+-- Returns the new term's fencing token, or nil and the reason why there is none.
+local function next_token(term_key, last_token, floor, now_us)
+  -- Lua's numbers are exact up to 2^53 - 1. Tokens above that could repeat.
+  local limit = TOKEN_LIMIT
+  if not last_token:find('^%d+$') or tonumber(last_token) >= limit then
+    return nil, 'field token of ' .. term_key .. ' is not a number below 2^53 - 1; '
+      .. 'set it to the last token in use, or delete the field if that is lost'
+  end
+
+  local token = math.max(last_token + 1, now_us, floor + 1)
+  if token >= limit then
+    return nil, 'no token below 2^53 - 1 is left for ' .. term_key .. '; '
+      .. 'set its field token to the last token in use, and restart instances that saw a larger one'
+  end
+  return digits(token)
+end
+
+-- Returns the term that the caller would begin, or nil and the script's reply if it cannot begin one. Writes nothing.
+local function plan_term(term_key, caller)
+  local last = read_fields(term_key, {'token', 'holder', 'since', 'attempt', 'terms', 'runs', 'ranked', 'unstable', 'floor',
+    'lineage', 'until', 'replicas', 'longest'})
+  if is_outdated(caller, last) then return nil, {'ghost'} end
+
+  local now_us = server_micros()
+  local floor = math.max(caller.floor, tonumber(last.floor) or 0)
+  local token, problem = next_token(term_key, last.token or '0', floor, now_us)
+  if not token then return nil, redis.error_reply('INVALID ' .. problem) end
+
+  return {token = token, since = digits(now_us), now_ms = math.floor(now_us / 1000), last = last}
+end
+
+-- Deletes the entry of a caller that wins, and the expired ones. Returns how many standbys remain.
+local function remove_standby(term_key, caller, now)
+  if caller.kind == 'shards' then return 0 end
+  local entries = read_slots(term_key)
+  clear_slots(term_key, drop_expired(entries, now))
+
+  local count = 0
+  for at = 1, #entries do
+    if entries[at] then count = count + 1 end
+  end
+
+  local own = find_slot(entries, caller.id)
+  if not own then return count end
+  clear_slots(term_key, {own})
+  return count - 1
+end
+
+-- Moves the caller from the standbys to the history, and makes its term the latest.
+local function write_leader(term_key, caller, term)
+  -- A damaged record must not stop the election.
+  local ok, standbys = pcall(remove_standby, term_key, caller, term.now_ms)
+  if not ok then standbys = 0 end
+  pcall(record_term, term_key, caller, term.last, term.token, term.since, standbys)
+
+  redis.call('HSET', term_key, 'token', term.token, 'holder', caller.id, 'since', term.since,
+    'ttl', caller.ttl, 'attempt', caller.attempt)
+end
+
+-- Records the new leader's metadata, if it has any.
+local function write_metadata(term_key, caller)
+  if caller.metadata then redis.call('HSET', term_key, 'metadata', caller.metadata, 'metadata_by', caller.id) end
+end
+
+-- Writes the planned term of a caller that is not strict.
+local function write_term(term_key, caller, term)
+  write_leader(term_key, caller, term)
+
+  -- A strict leader may have left these fields. Without them, the next strict instance must park the lease first.
+  local last = term.last
+  if last.lineage or last['until'] or last.replicas or last.longest then
+    redis.call('HDEL', term_key, 'lineage', 'syncs', 'until', 'replicas', 'longest')
+  end
+
+  write_metadata(term_key, caller)
+end
