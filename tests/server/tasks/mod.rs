@@ -45,6 +45,7 @@ mod retries;
 mod round_trips;
 mod routing;
 mod settling;
+mod shortcuts;
 mod silence;
 mod stats;
 mod timeouts;
