@@ -17,3 +17,6 @@ local function task_name(json)
   local name = head.task_name or head.task
   return type(name) == 'string' and name or ''
 end
+
+-- Whether the start of a message shows that its task has no unique lock. If not, only `parse_head` can tell.
+local function is_plain_message(message) return string.sub(message, 1, 15) == '{"unique":false' end
