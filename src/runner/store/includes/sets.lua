@@ -1,4 +1,5 @@
 -- Reading the sorted sets of delayed and failing tasks in bounded steps.
+--#include "retry_member.lua"
 
 -- Compares bytes, as sorted sets do. Lua's own `<` follows the server's locale.
 local function sorts_before(member, prefix)
@@ -58,15 +59,8 @@ local function drain_set(key, cursor, limit, visit)
   return at and left > 0 and left .. ' ' .. string.gsub(at, ' %d+ ', ' 0 ', 1)
 end
 
--- The id, fields and error of a failing task.
-local function unpack_failing(member)
-  local is_ours, id, fields, why = pcall(cmsgpack.unpack, member)
-  if is_ours and type(id) == 'string' and type(fields) == 'table' then return id, fields, why or '' end
-  return '', {'payload', member}, ''
-end
-
 local function member_row(state, key, member)
   local id, fields, why = '', {'delayed', member}, ''
-  if state == 'failing' then id, fields, why = unpack_failing(member) end
+  if state == 'failing' then id, fields, why = parse_retry_member(member) end
   return {state, {id, fields}, why, redis.call('ZSCORE', key, member)}
 end

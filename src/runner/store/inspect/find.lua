@@ -6,9 +6,11 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/index.lua"
+--#include "../includes/retry_member.lua"
 --#include "../includes/scores.lua"
 --#include "../includes/streams.lua"
 --#include "../includes/sets.lua"
+--#include "../includes/texts.lua"
 --#include "../limits/records.lua"
 --#include "../limits/row.lua"
 
@@ -65,7 +67,7 @@ end
 local function look_up_member(state, key, score, prefix)
   local rank = seek(key, score, prefix)
   local member = redis.call('ZRANGE', key, rank, rank)[1]
-  return member and string.sub(member, 1, #prefix) == prefix and member_row(state, key, member)
+  return member and starts_with(member, prefix) and member_row(state, key, member)
 end
 
 local function score_at(key, rank) return redis.call('ZRANGE', key, rank, rank, 'WITHSCORES')[2] end
@@ -86,8 +88,8 @@ local find = {}
 
 -- One script covers the stream and the retries, since a task moves back and forth between them.
 function find.queue()
-  local queue, retries, index, prefix = queue_stream(place_key, group), retries_key, retries_index, cmsgpack.pack(wanted)
-  local function matches(member) return string.sub(member, 1, #prefix) == prefix end
+  local queue, retries, index, prefix = queue_stream(place_key, group), retries_key, retries_index, retry_member_prefix(wanted)
+  local function matches(member) return starts_with(member, prefix) end
   local function lacks_some(from, to)
     return redis.call('ZCOUNT', index, from, to) ~= redis.call('ZCOUNT', retries, from, to)
   end
@@ -113,7 +115,7 @@ end
 function find.delayed()
   local key, score, prefix = place_key, implied_score, '{"id":"' .. wanted .. '"'
   local function matches(member)
-    if string.sub(member, 1, #prefix) == prefix then return true end
+    if starts_with(member, prefix) then return true end
     -- Other producers may order and space their JSON differently.
     if not string.find(member, wanted, 1, true) then return false end
     local is_json, task = pcall(cjson.decode, member)

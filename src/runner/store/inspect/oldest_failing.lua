@@ -8,15 +8,15 @@
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
+--#include "../includes/retry_member.lua"
 --#include "../includes/sets.lua"
+--#include "../includes/texts.lua"
 
 local retries = KEYS[1]
 local cursor, limit, unreadable, could_not_start, json = ARGV[1], tonumber(ARGV[2]), ARGV[3], ARGV[4], ARGV[5]
 
 local wanted, examples_left = {}, cursor == '' and 4 or 0
 for _, name in ipairs(cjson.decode(json)) do wanted[name] = true end
-
-local function starts_with(text, prefix) return string.sub(text, 1, #prefix) == prefix end
 
 -- A handler's own error can have the same words, but only after 'failed: '.
 local function is_refusal(why)
@@ -25,7 +25,7 @@ end
 
 local rows, positions = {}, {}
 local function keep_if_oldest(member)
-  local id, fields, why = unpack_failing(member)
+  local id, fields, why = parse_retry_member(member)
   local name, has_started = task_name(value_of(fields, 'payload') or ''), is_refusal(why) and 0 or 1
   if has_started == 1 then wanted[name] = nil end
 

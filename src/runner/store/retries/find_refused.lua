@@ -7,8 +7,8 @@
 -- member, its error, and its id with its fields.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/retry_member.lua"
 --#include "../includes/scores.lua"
---#include "../includes/sets.lua"
 
 local retries = KEYS[1]
 local rank, tasks_left, longest_pause, one_text, other_text = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), ARGV[4], ARGV[5]
@@ -29,7 +29,7 @@ while tasks_left > 0 and bytes_left > 0 do
     bytes = bytes + #member
     -- Searching a member is much quicker than decoding it.
     if #member <= MOST_BYTES and (string.find(member, one_text, 1, true) or string.find(member, other_text, 1, true)) then
-      local id, fields, why = unpack_failing(member)
+      local id, fields, why = parse_retry_member(member)
       if value_of(fields, 'counts') then
         local digest = tonumber(string.sub(redis.sha1hex(value_of(fields, 'payload') or ''), 1, 8), 16)
         digests[#digests + 1] = digest

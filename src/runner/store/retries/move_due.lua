@@ -8,6 +8,7 @@
 --#include "../includes/append.lua"
 --#include "../includes/emptied.lua"
 --#include "../includes/fence.lua"
+--#include "../includes/retry_member.lua"
 --#include "moves.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
@@ -23,7 +24,7 @@ local function due_by(time, count, ...)
 end
 local moves = open_moves(queue)
 local function add(task)
-  local id, fields = cmsgpack.unpack(task)
+  local id, fields = unpack_retry_member(task)
   assert(type(id) == 'string')
   moves.add(id, fields)
 end

@@ -7,7 +7,7 @@
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
---#include "../includes/sets.lua"
+--#include "../includes/retry_member.lua"
 
 local retries, index = KEYS[1], KEYS[2]
 local name, channel, at, skipped = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
@@ -23,7 +23,7 @@ for _ = 1, 1000 do
   has_more = task ~= nil
   if not task or left < 0 then break end
   if due ~= at then at, skipped = due, 0 end
-  local id, fields = unpack_failing(task)
+  local id, fields = parse_retry_member(task)
   if name == '' or task_name(value_of(fields, 'payload') or '') == name then
     redis.call('ZADD', retries, now, task)
     redis.pcall('ZADD', index, 'XX', now, id)

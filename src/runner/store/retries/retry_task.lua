@@ -4,16 +4,18 @@
 -- Returns 1 if it has found the task, 0 if there is none, or the cursor from which to search on.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
+--#include "../includes/retry_member.lua"
 --#include "../includes/sets.lua"
+--#include "../includes/texts.lua"
 
 local retries, index = KEYS[1], KEYS[2]
 local task_id, channel, from = unpack(ARGV, 1, 3)
 
-local prefix = cmsgpack.pack(task_id)
+local prefix = retry_member_prefix(task_id)
 local score, found = redis.call('ZSCORE', index, task_id), nil
 local now = digits(server_millis())
 local function check(member)
-  if member and string.sub(member, 1, #prefix) == prefix then found = member end
+  if member and starts_with(member, prefix) then found = member end
 end
 if score then
   local rank = seek(retries, score, prefix)

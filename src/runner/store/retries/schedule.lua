@@ -14,6 +14,7 @@
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
+--#include "../includes/retry_member.lua"
 --#include "../limits/opened.lua"
 --#include "../settle/end.lua"
 --#include "../workflow/tags.lua"
@@ -38,13 +39,13 @@ for i = 1, #values, 9 do
   local pending = known[entry] or redis.call('XPENDING', stream, group, entry, entry, 1)[1]
   -- Otherwise an earlier call has done this, and its reply was lost; or the entry was taken over.
   if pending and pending[2] == consumer and pending[4] == deliveries then
-    local id, fields, why = cmsgpack.unpack(member)
+    local id, fields, why = unpack_retry_member(member)
     local stored = copied > 0 and redis.call('XRANGE', stream, entry, entry)[1]
     if stored then
       local last = fields
       fields = {unpack(stored[2], 1, copied)}
       for _, text in ipairs(last) do fields[#fields + 1] = text end
-      member = cmsgpack.pack(id, fields, why)
+      member = pack_retry_member(id, fields, why)
     elseif copied > 0 then
       deleted[#deleted + 1], member = entry, nil
     end

@@ -8,7 +8,7 @@
 --#include "../includes/claims.lua"
 --#include "../includes/emptied.lua"
 --#include "../includes/lists.lua"
---#include "../includes/sets.lua"
+--#include "../includes/retry_member.lua"
 --#include "moves.lua"
 
 local retries, stream = KEYS[1], KEYS[2]
@@ -31,7 +31,7 @@ keep_taken(fetched, function()
   for _, member in ipairs(members) do
     local due = call_or(false, 'ZSCORE', retries, member)
     if due then
-      local id, fields = unpack_failing(member)
+      local id, fields = parse_retry_member(member)
       refund_pause(fields, math.max(due - now, 0))
       moves.add(id, fields)
       redis.call('ZREM', retries, member)

@@ -13,7 +13,9 @@
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
+--#include "../includes/retry_member.lua"
 --#include "../includes/streams.lua"
+--#include "../includes/texts.lua"
 --#include "../limits/opened.lua"
 --#include "../limits/records.lua"
 --#include "../workflow/lifetimes.lua"
@@ -117,13 +119,13 @@ if not place then
   place, from = 'retries', '0'
 end
 if place == 'retries' then
-  local prefix, members_left, bytes_left = cmsgpack.pack(id), 1000, BUDGET_BYTES
+  local prefix, members_left, bytes_left = retry_member_prefix(id), 1000, BUDGET_BYTES
   repeat
     -- A few at a time, since the server copies all that it scans.
     local found
     from, found = unpack(redis.call('ZSCAN', retries, from, 'COUNT', 8))
     for i = 1, #found, 2 do
-      if string.sub(found[i], 1, #prefix) == prefix then return cancel(failing_task(retries, retries_index, found[i])) end
+      if starts_with(found[i], prefix) then return cancel(failing_task(retries, retries_index, found[i])) end
     end
     members_left, bytes_left = members_left - math.max(#found / 2, 1), bytes_left - size_of(found)
   until from == '0' or members_left <= 0 or bytes_left <= 0

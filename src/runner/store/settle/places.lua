@@ -1,6 +1,8 @@
 -- What `endings.add` needs to cancel a task, for each place in which one can wait.
 --#include "../includes/messages.lua"
+--#include "../includes/retry_member.lua"
 --#include "../includes/sets.lua"
+--#include "../includes/texts.lua"
 
 -- Without a set, the member has been removed already.
 local function delayed_task(set, member)
@@ -13,20 +15,20 @@ end
 -- The member of a task that waits for a retry. Unlike `seek`, this needs no command beyond a runner's ACL.
 -- Also returns how many bytes it has read.
 local function find_retry(queue, id)
-  local score, prefix, low, high = redis.call('ZSCORE', queue.retries_index, id), cmsgpack.pack(id), 0, 4096
+  local score, prefix, low, high = redis.call('ZSCORE', queue.retries_index, id), retry_member_prefix(id), 0, 4096
   local bytes = 0
   while score and low < high do
     local middle = math.floor((low + high) / 2)
     local member = redis.call('ZRANGE', queue.retries, score, score, 'BYSCORE', 'LIMIT', middle, 1)[1]
     bytes = bytes + #(member or '')
-    if member and string.sub(member, 1, #prefix) == prefix then return member, bytes end
+    if member and starts_with(member, prefix) then return member, bytes end
     if member and sorts_before(member, prefix) then low = middle + 1 else high = middle end
   end
   return nil, bytes
 end
 
 local function failing_task(set, index, member)
-  local id, fields = unpack_failing(member)
+  local id, fields = parse_retry_member(member)
   return {id = id, fields = fields, set = set, index = index, member = member}
 end
 
