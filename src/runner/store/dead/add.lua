@@ -10,6 +10,7 @@
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
+--#include "../includes/retry_field.lua"
 --#include "../settle/end.lua"
 --#include "../workflow/tags.lua"
 --#include "letters.lua"
@@ -30,9 +31,10 @@ local function end_entry(entry_id, deliveries, consumer, why, added_attempts, kn
 
   local fields, id, attempts = entry[2], entry_id, tonumber(added_attempts)
   -- A task that was tried again has its first id here, and how many attempts it has had before this entry.
-  local first_id, earlier = string.match(fields[#fields - 1] == 'retry' and fields[#fields] or '', '^(%S+) (%d+) ')
+  local first_id, earlier = read_retry_field(fields)
   if first_id then
-    id, attempts, fields[#fields], fields[#fields - 1] = first_id, attempts + earlier, nil, nil
+    id, attempts = first_id, attempts + earlier
+    remove_retry_field(fields)
     if fields[#fields - 1] == 'counts' then fields[#fields], fields[#fields - 1] = nil, nil end
   end
 

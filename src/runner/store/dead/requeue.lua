@@ -13,6 +13,7 @@
 --#include "../includes/append.lua"
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/retry_field.lua"
 --#include "../locks/rules.lua"
 
 local dead, stream, shared_delayed, dead_index, stream_index, own_delayed, dead_keys = unpack(KEYS, 1, 7)
@@ -51,7 +52,7 @@ local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
     for i = 1, own, 2 do
       if fields[i] ~= 'retry' then push_pair(kept, fields[i], fields[i + 1]) end
     end
-    push_pair(kept, 'retry', retry)
+    add_retry_field(kept, retry)
     added = try_append(queue, next_id(queue), unpack(kept))
     if lock and type(added) == 'table' then redis.call('DEL', lock) end
   end

@@ -15,6 +15,7 @@
 --#include "../includes/fence.lua"
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/retry_field.lua"
 --#include "../includes/scores.lua"
 --#include "../locks/rules.lua"
 
@@ -61,7 +62,7 @@ for i = 1, #values, 7 do
         outcome = added
       else
         outcome = 'moved'
-        local id = kind ~= 'dead' and string.match(retry, '^%S+')
+        local id = kind ~= 'dead' and id_in_retry_field(retry)
         if id then moved[#moved + 1], moved[#moved + 2] = id, added end
         if lock then redis.call('SET', lock, value, 'NX', 'PX', lasts) end
       end

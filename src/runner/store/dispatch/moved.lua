@@ -6,6 +6,7 @@
 --#include "../includes/fence.lua"
 --#include "../includes/index.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/retry_field.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local stream, index = KEYS[3], KEYS[4]
@@ -17,7 +18,7 @@ if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 local ids, moved, at = {}, {}, 1
 while values[at] do
   local last = at + tonumber(values[at])
-  local entry_id, task_id = try_append(queue, next_id(queue), unpack(values, at + 1, last)), string.match(values[last], '^%S+')
+  local entry_id, task_id = try_append(queue, next_id(queue), unpack(values, at + 1, last)), id_in_retry_field(values[last])
   if entry_id.err then return entry_id end
   if task_id then moved[#moved + 1], moved[#moved + 2] = task_id, entry_id end
   ids[#ids + 1], at = entry_id, last + 1

@@ -2,6 +2,7 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/retry_field.lua"
 --#include "../workflow/records.lua"
 
 -- Beyond as many records as it adds, a script deletes this many, so that a lower limit takes effect.
@@ -21,7 +22,7 @@ local function open_finished(queue)
   local now = digits(records.now())
 
   function finished.add(task, outcome)
-    local run = task.run or string.match(task.fields and value_of(task.fields, 'retry') or '', '^%S+ (%d+)') or '0'
+    local run = task.run or attempts_in_retry_field(task.fields and value_of(task.fields, 'retry'))
     push_pair(expiries, lasts, task.id)
     push_pair(values, task.id, outcome .. ' ' .. now .. ' ' .. run .. '\n' .. string.sub(message_of(task), 1, FINISHED_MESSAGE_BYTES))
   end

@@ -2,6 +2,7 @@
 --#include "emptied.lua"
 --#include "ids.lua"
 --#include "lists.lua"
+--#include "retry_field.lua"
 
 local function later_id(id, other) return is_before(id, other) and other or id end
 
@@ -52,8 +53,7 @@ local function queue_stream(key, group)
 
   -- The id of an entry's task, and whether the task belongs to this group.
   function self.task(id, fields)
-    if fields[#fields - 1] ~= 'retry' then return id, true end
-    local first_id, owner = string.match(fields[#fields], '^(%S+) %d+ (.*)$')
+    local first_id, _, owner = read_retry_field(fields)
     return first_id or id, not (self.is_shared and owner and owner ~= '' and owner ~= group)
   end
 

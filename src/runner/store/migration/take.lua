@@ -10,6 +10,7 @@
 --#include "../includes/access.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/retry_field.lua"
 --#include "add.lua"
 --#include "common.lua"
 
@@ -48,11 +49,10 @@ function read.tasks()
   redis.call('XGROUP', 'SETID', source, group, delivered)
 
   local function add_task(id, fields, deliveries)
-    local retry = fields[#fields - 1] == 'retry' and fields[#fields] or ''
-    local first_id, attempts, retried_by = string.match(retry, '^(%S+) (%d+) (.*)$')
+    local first_id, attempts, retried_by = read_retry_field(fields)
     if first_id then
       if retried_by ~= '' and retried_by ~= group then return end
-      fields[#fields], fields[#fields - 1] = nil, nil
+      remove_retry_field(fields)
     end
     ids[#ids + 1] = id
     if redis.call('ZSCORE', cancelled, first_id or id) then
@@ -60,7 +60,7 @@ function read.tasks()
       return
     end
     attempts = digits((attempts or 0) + deliveries)
-    add_entry(fields, {'retry', (first_id or id) .. ' ' .. attempts .. ' ' .. group})
+    add_entry(fields, {'retry', pack_retry_field(first_id or id, attempts, group)})
   end
 
   local abandoned = {}
