@@ -7,6 +7,7 @@
 -- the last three arguments.
 --#include "../../../lua/time.lua"
 --#include "../includes/fence.lua"
+--#include "../includes/index_member.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
 --#include "../includes/streams.lua"
@@ -57,7 +58,7 @@ local has_more = scan(skip_to, function() return #ids < excess - spared and '+' 
     return
   end
   local name = task_name(value_of(fields, 'payload') or value_of(fields, 'delayed') or '')
-  indexed[#indexed + 1] = dead_letters(dead).task(id, fields) .. ' ' .. id
+  indexed[#indexed + 1] = index_member(dead_letters(dead).task(id, fields), id)
   ids[#ids + 1], tasks[#tasks + 1] = id, string.sub(name, 1, 100)
 end)
 if #ids > 0 then

@@ -3,6 +3,7 @@
 -- ARGV: group, cursor (empty at first), whether to keep the letters that name no group (1 or 0).
 -- Returns the next cursor (nil at the end), and the number of letters.
 --#include "../includes/access.lua"
+--#include "../includes/index_member.lua"
 --#include "../includes/streams.lua"
 
 local dead, index = dead_letters(KEYS[1], ARGV[1]), KEYS[2]
@@ -14,7 +15,7 @@ local to, from = string.match(cursor == '' and newest_id(dead.key) .. ' -' or cu
 local ids, indexed = {}, {}
 local last, has_more = walk_stream('XRANGE', dead.key, from, to, 1000, function(id, fields)
   local task_id, is_ours, has_no_group = dead.task(id, fields)
-  if is_ours and not (keeps and has_no_group) then ids[#ids + 1], indexed[#indexed + 1] = id, task_id .. ' ' .. id end
+  if is_ours and not (keeps and has_no_group) then ids[#ids + 1], indexed[#indexed + 1] = id, index_member(task_id, id) end
 end)
 call_in_parts('XDEL', dead.key, ids)
 call_in_parts('ZREM', index, indexed)

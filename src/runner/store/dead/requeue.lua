@@ -12,6 +12,7 @@
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
 --#include "../includes/index.lua"
+--#include "../includes/index_member.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/retry_field.lua"
 --#include "../locks/rules.lua"
@@ -60,7 +61,7 @@ local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
   redis.call('XDEL', dead, id)
   -- If this fails, the leader sweeps it up.
   if has_keys then pcall(forget_letter, dead_keys, id) end
-  unindexed[#unindexed + 1] = task_id .. ' ' .. id
+  unindexed[#unindexed + 1] = index_member(task_id, id)
   if own > 0 then moved[#moved + 1], moved[#moved + 2] = task_id, added end
   return 'requeued'
 end

@@ -1,4 +1,5 @@
 -- Writing the indexes that index.rs explains.
+--#include "index_member.lua"
 
 -- A search scans this many entries in its first step, so a stream with no more needs no index.
 local SHORT_STREAM = 500
@@ -11,6 +12,6 @@ local function is_longer(stream, length) return (tonumber(redis.pcall('XLEN', st
 -- Indexes new entries, given as a list of task ids and entry ids in turn. A failure only makes a search slower.
 local function index_entries(index, stream, ids)
   if #ids == 0 or not is_longer(stream, SHORT_STREAM) then return end
-  for i = 1, #ids, 2 do ids[i], ids[i + 1] = '0', ids[i] .. ' ' .. ids[i + 1] end
+  for i = 1, #ids, 2 do ids[i], ids[i + 1] = '0', index_member(ids[i], ids[i + 1]) end
   redis.pcall('ZADD', index, unpack(ids))
 end

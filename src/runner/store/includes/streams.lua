@@ -1,6 +1,7 @@
 -- Reading the queue's stream and the dead letters in bounded steps.
 --#include "emptied.lua"
 --#include "ids.lua"
+--#include "index_member.lua"
 --#include "lists.lua"
 --#include "retry_field.lua"
 
@@ -123,14 +124,15 @@ end
 
 -- The id up to which a stream's index is complete, if that is known.
 local function read_mark(index)
-  local mark = call_or({}, 'ZRANGE', index, '[ 0', '( :', 'BYLEX', 'LIMIT', 0, 1)[1]
-  return mark and string.match(mark, '^ (%d+%-%d+)$')
+  local from, to = index_range_of_mark()
+  local mark = call_or({}, 'ZRANGE', index, from, to, 'BYLEX', 'LIMIT', 0, 1)[1]
+  return mark and entry_in_index_mark(mark)
 end
 
 -- Removes the mark once all entries before it have ended.
 local function drop_passed_mark(stream, index)
   local mark = read_mark(index)
   if mark and #redis.call('XRANGE', stream.key, stream.start(), mark, 'COUNT', 1) == 0 then
-    redis.call('ZREM', index, ' ' .. mark)
+    redis.call('ZREM', index, index_mark(mark))
   end
 end

@@ -6,6 +6,7 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/index.lua"
+--#include "../includes/index_member.lua"
 --#include "../includes/retry_member.lua"
 --#include "../includes/scores.lua"
 --#include "../includes/streams.lua"
@@ -29,10 +30,11 @@ local function row_if_wanted(stream, id, fields)
 end
 
 local function look_up_entry(stream, index, likely)
-  local members = redis.call('ZRANGE', index, '[' .. wanted .. ' ', '(' .. wanted .. '!', 'BYLEX', 'LIMIT', 0, 100)
-  table.insert(members, 1, ' ' .. (likely or wanted))
+  local from, to = index_range_of_task(wanted)
+  local members = redis.call('ZRANGE', index, from, to, 'BYLEX', 'LIMIT', 0, 100)
+  table.insert(members, 1, index_member(wanted, likely or wanted))
   for _, member in ipairs(members) do
-    local id = string.match(member, ' (%d+%-%d+)$')
+    local id = indexed_entry(member)
     -- The server refuses numbers that are too large for an id.
     local entry = id and redis.pcall('XRANGE', stream.key, id, id)[1]
     local row = entry and row_if_wanted(stream, entry[1], entry[2])
@@ -53,13 +55,13 @@ local function scan_stream(stream, index)
   local last, has_more = walk_stream('XRANGE', stream.key, from, scan[2], limit, function(id, fields)
     local task_id = stream.task(id, fields)
     if task_id == wanted then found = found or row_if_wanted(stream, id, fields) end
-    if task_id ~= id and stream.open(id) then added[#added + 1], added[#added + 2] = '0', task_id .. ' ' .. id end
+    if task_id ~= id and stream.open(id) then added[#added + 1], added[#added + 2] = '0', index_member(task_id, id) end
   end)
   scans.stream = has_more and {last, scan[2]} or nil
   if last and not has_gap and redis.call('XLEN', stream.key) > SHORT_STREAM then
     -- If the user may not write or the server is full, the next search scans these entries again.
-    local is_written = type(redis.pcall('ZADD', index, 0, ' ' .. last, unpack(added))) == 'number'
-    if is_written and mark then redis.pcall('ZREM', index, ' ' .. mark) end
+    local is_written = type(redis.pcall('ZADD', index, 0, index_mark(last), unpack(added))) == 'number'
+    if is_written and mark then redis.pcall('ZREM', index, index_mark(mark)) end
   end
   return found
 end

@@ -4,6 +4,7 @@
 -- Returns the next cursor (nil at the end) and the number of removed members.
 --#include "../includes/emptied.lua"
 --#include "../includes/fence.lua"
+--#include "../includes/index_member.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/streams.lua"
 
@@ -34,8 +35,7 @@ else
   drop_passed_mark(stream, index)
   local found = call_or({}, 'ZRANGE', index, '(' .. cursor, '+', 'BYLEX', 'LIMIT', 0, LIMIT)
   for _, member in ipairs(found) do
-    -- The mark has no task id.
-    local id = string.match(member, '. (%d+%-%d+)$')
+    local id = entry_in_index_member(member)
     local entry = id and stream.open(id) and redis.call('XRANGE', key, id, id)[1]
     if entry then bytes_left = bytes_left - size_of(entry[2]) elseif id then stale[#stale + 1] = member end
     cursor = member

@@ -11,6 +11,7 @@
 --#include "../includes/access.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/index.lua"
+--#include "../includes/index_member.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
 --#include "../includes/retry_member.lua"
@@ -82,8 +83,9 @@ local function look_up(wanted)
   local is_read, member, probed = pcall(find_retry, queue, wanted)
   bytes_read = bytes_read + (probed or 0)
   if is_read and member then return failing_task(retries, retries_index, member) end
-  local indexed = redis.pcall('ZRANGE', queue.index, '[' .. wanted .. ' ', '(' .. wanted .. '!', 'BYLEX', 'LIMIT', 0, 1)[1]
-  return indexed and task_at(wanted, string.match(indexed, ' (%d+%-%d+)$'))
+  local from, to = index_range_of_task(wanted)
+  local indexed = redis.pcall('ZRANGE', queue.index, from, to, 'BYLEX', 'LIMIT', 0, 1)[1]
+  return indexed and task_at(wanted, indexed_entry(indexed))
 end
 
 local function batch_of_task(task)

@@ -5,6 +5,7 @@
 --#include "../coalesce/keyless.lua"
 --#include "../finished/keep.lua"
 --#include "../includes/access.lua"
+--#include "../includes/index_member.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
 --#include "../limits/opened.lua"
@@ -79,7 +80,7 @@ local function open_endings(queue, lock_keys, dead_keys)
   function endings.leave_stream(task_id, entry, deletes)
     acknowledged[#acknowledged + 1] = entry
     if deletes then deleted[#deleted + 1] = entry end
-    if task_id ~= entry and known[queue.index] ~= false then endings.remove_member(queue.index, task_id .. ' ' .. entry) end
+    if task_id ~= entry and known[queue.index] ~= false then endings.remove_member(queue.index, index_member(task_id, entry)) end
   end
 
   function endings.release_lock(name, value) push_pair(locks, name, value) end
