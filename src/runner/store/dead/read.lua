@@ -5,6 +5,7 @@
 -- known task names. Of the letters with such a name, the caller needs only the last one of each group.
 -- Returns the stream's length, whether the range may have more letters (1 or 0), the letters, and the name and the error of each
 -- omitted letter of the counted group.
+--#include "../includes/messages.lua"
 --#include "../includes/streams.lua"
 
 local dead = KEYS[1]
@@ -13,14 +14,6 @@ local name_fields = ARGV[6] == '1' and {payload = 'task_name', delayed = 'task'}
 local counted_group = ARGV[7]
 local known_names = {}
 for i = 8, #ARGV do known_names[ARGV[i]] = true end
-
--- Other producers may put the payload before the name. Such a message is sent whole.
-local function without_payload(message, name_field)
-  local _, to = string.find(message, '"payload":', 1, true)
-  local head = to and string.sub(message, 1, to) .. 'null}'
-  local is_json, task = pcall(cjson.decode, head)
-  return is_json and task[name_field] and head or message
-end
 
 local function shortened(fields)
   for i = 1, #fields do
@@ -36,11 +29,7 @@ end
 local function known_name_and_group(fields)
   if fields[1] ~= 'payload' or fields[#fields - 3] ~= 'group' or fields[#fields - 9] == 'migrated' then return nil end
   local message, group = fields[2], fields[#fields - 2]
-  local _, before_name = string.find(message, '"task_name":"', 1, true)
-  if not before_name or before_name > (string.find(message, '"payload":', 1, true) or 0) then return nil end
-  -- The name may be that of a nested object.
-  if (string.find(message, '{', 2, true) or before_name) < before_name then return nil end
-  local name = string.match(message, '^([^"\\]*)"', before_name + 1)
+  local name = peek_task_name(message)
   return known_names[name] and name, group
 end
 

@@ -2,7 +2,9 @@
 -- KEYS: their set.
 -- ARGV: the id and the score of each.
 -- Returns how many ids it has dealt with, and the id and the member of each that it has found.
+--#include "../includes/messages.lua"
 --#include "../includes/sets.lua"
+--#include "../includes/texts.lua"
 
 local set, count = KEYS[1], math.floor(#ARGV / 2)
 
@@ -12,10 +14,10 @@ if redis.acl_check_cmd and not redis.acl_check_cmd('ZCOUNT', set, '0', '0') then
 local found, bytes_left = {}, 524288
 for i = 1, #ARGV, 2 do
   local id, score = ARGV[i], ARGV[i + 1]
-  local prefix = '{"id":"' .. id .. '"'
+  local prefix = delayed_prefix(id)
   local rank, probed = seek(set, score, prefix)
   local member = redis.call('ZRANGE', set, rank, rank)[1] or ''
-  if string.sub(member, 1, #prefix) == prefix then found[#found + 1] = {id, member} end
+  if starts_with(member, prefix) then found[#found + 1] = {id, member} end
   bytes_left = bytes_left - probed - #member
   if bytes_left <= 0 then return {math.ceil(i / 2), found} end
 end

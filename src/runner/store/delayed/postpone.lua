@@ -9,6 +9,7 @@
 --#include "../includes/access.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/messages.lua"
 --#include "../includes/scores.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
@@ -21,8 +22,8 @@ if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 local now = server_micros()
 local entry, score = unpack(redis.call('ZRANGE', delayed, skipped, skipped, 'WITHSCORES'))
 if not entry or read_score(score) > now / 1000000 or #entry <= large then return nil end
--- Enough to identify the task, since its id comes first.
-local beginning = string.sub(entry, 1, 100)
+
+local beginning = beginning_of_delayed(entry)
 for i = 1, #given_up do
   if given_up[i] == beginning then
     check_access(delayed, 'ZREM')

@@ -3,6 +3,7 @@
 --#include "ids.lua"
 --#include "index_member.lua"
 --#include "lists.lua"
+--#include "messages.lua"
 --#include "retry_field.lua"
 
 local function later_id(id, other) return is_before(id, other) and other or id end
@@ -80,7 +81,7 @@ local function dead_letters(key, group)
   -- Also returns whether the letter names no group.
   function self.task(id, fields)
     local named = to_map(fields)
-    if named.delayed and not named.id then named.id = string.match(named.delayed, '"id":%s*"([^"]+)"') end
+    if named.delayed and not named.id then named.id = id_in_delayed(named.delayed) end
     return named.id or id, (named.group or group) == group, not named.group
   end
   function self.open() return {} end

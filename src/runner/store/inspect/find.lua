@@ -7,6 +7,7 @@
 --#include "../includes/ids.lua"
 --#include "../includes/index.lua"
 --#include "../includes/index_member.lua"
+--#include "../includes/messages.lua"
 --#include "../includes/retry_member.lua"
 --#include "../includes/scores.lua"
 --#include "../includes/streams.lua"
@@ -115,7 +116,7 @@ function find.dead()
 end
 
 function find.delayed()
-  local key, score, prefix = place_key, implied_score, '{"id":"' .. wanted .. '"'
+  local key, score, prefix = place_key, implied_score, delayed_prefix(wanted)
   local function matches(member)
     if starts_with(member, prefix) then return true end
     -- Other producers may order and space their JSON differently.

@@ -1,4 +1,5 @@
 -- The rules for taking a unique lock. `QueueKeys::lock_keys` explains its two keys.
+--#include "../includes/messages.lua"
 
 -- The value of a lock, or false. A key of another type counts as held. Other errors recur when the lock is set.
 local function lock_holder(key)
@@ -28,8 +29,6 @@ end
 
 -- Puts the lock's key into a message, so that any worker releases it. Returns nil for an unknown layout.
 local function with_lock(message, key)
-  local _, from = string.find(message, '^{"unique":true,"unique_for":%d+,"unique_key":')
-  local to = from and string.find(message, ',"unique_lock_value":', from, true)
-  local name = cjson.encode(string.sub(key, #'taskrunner:unique:' + 1))
-  return to and string.sub(message, 1, from) .. name .. string.sub(message, to)
+  local name = string.sub(key, #'taskrunner:unique:' + 1)
+  return with_unique_key(message, name)
 end

@@ -10,6 +10,7 @@
 --#include "../includes/access.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/messages.lua"
 --#include "../includes/retry_field.lua"
 --#include "add.lua"
 --#include "common.lua"
@@ -56,7 +57,7 @@ function read.tasks()
     end
     ids[#ids + 1] = id
     if redis.call('ZSCORE', cancelled, first_id or id) then
-      dropped[#dropped + 1] = (string.match(to_map(fields).payload or '', '^(.-),"payload":') or '{') .. '}'
+      dropped[#dropped + 1] = head_json(to_map(fields).payload or '') or '{}'
       return
     end
     attempts = digits((attempts or 0) + deliveries)

@@ -88,7 +88,7 @@ local function open_endings(queue, lock_keys, dead_keys)
   -- Finds a task's tag and its lock. A producer may not know that the task has a result, so its name is needed too.
   local function read_fields(task)
     local message = value_of(task.fields, 'payload') or ''
-    local is_plain = queue.results == '' and string.sub(message, 1, 15) == '{"unique":false'
+    local is_plain = queue.results == '' and is_plain_message(message)
     local head = is_plain and {} or parse_head(message)
     local name, value = head.unique_key, head.unique_lock_value
     if type(name) ~= 'string' or name == '' then name = head.task_name end
