@@ -49,6 +49,16 @@ constants! {
     BUDGET_TASKS: usize = 500;
     /// How many entries or members it examines in a search.
     BUDGET_ENTRIES: usize = 1000;
+    /// How many bytes it reads to look up a list of delayed tasks.
+    LOOK_UP_BUDGET_BYTES: usize = 1 << 19;
+    /// How many bytes it reads to cancel a list of tasks.
+    CANCEL_BUDGET_BYTES: usize = 1 << 18;
+    /// How many bytes it reads in a search for refused payloads, which every idle instance repeats.
+    REFUSED_BUDGET_BYTES: usize = 1 << 18;
+    /// It reads several tasks with one command only after a reply with fewer bytes than this.
+    SMALL_READ_BYTES: usize = 1 << 15;
+    /// How many tasks it then reads at most with one command.
+    MAX_READ_COUNT: usize = 16;
 
     /// How long a coalescing key's last run is kept for tasks whose key no instance could read yet.
     KEYLESS_WAIT_MS: u64 = 2 * HOUR_MS;

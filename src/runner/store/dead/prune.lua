@@ -29,7 +29,7 @@ end
 -- Visits at most 500 letters or 1 MB, up to the id that `last` returns. Returns whether the batch was full.
 local function scan(after, last, visit)
   local left = BUDGET_BYTES
-  for _ = 1, 500 do
+  for _ = 1, BUDGET_TASKS do
     -- One by one, since a whole range could be too large.
     local entry = redis.call('XRANGE', dead, '(' .. after, last(), 'COUNT', 1)[1]
     if not entry then return false end

@@ -13,7 +13,7 @@ check_access(index, 'ZREM')
 -- The cursor starts with the newest id at the first step, so that new letters do not prolong the purge.
 local to, from = string.match(cursor == '' and newest_id(dead.key) .. ' -' or cursor, '^(%S+) (.*)$')
 local ids, indexed = {}, {}
-local last, has_more = walk_stream('XRANGE', dead.key, from, to, 1000, function(id, fields)
+local last, has_more = walk_stream('XRANGE', dead.key, from, to, BUDGET_ENTRIES, function(id, fields)
   local task_id, is_ours, has_no_group = dead.task(id, fields)
   if is_ours and not (keeps and has_no_group) then ids[#ids + 1], indexed[#indexed + 1] = id, index_member(task_id, id) end
 end)

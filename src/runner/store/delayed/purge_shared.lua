@@ -10,7 +10,7 @@ local set = KEYS[1]
 local from, keeps, queue = ARGV[1], ARGV[2] == '1', ARGV[3]
 
 local members, heads = {}, {}
-local cursor = drain_set(set, from, 1000, function(member)
+local cursor = drain_set(set, from, BUDGET_ENTRIES, function(member)
   local head = parse_head(member)
   local names_queue = type(head.queue) == 'string' and head.queue ~= ''
   if names_queue and head.queue ~= queue or not names_queue and keeps then return end

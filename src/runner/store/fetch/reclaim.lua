@@ -82,7 +82,7 @@ local function claim_idle()
   if holder ~= '' and holder ~= consumer and lasts >= 0 and lasts <= lease then
     return {claimed, deleted, 0, grace_pause or false, false}
   end
-  local pending = redis.call('XPENDING', stream, group, from, '+', 1000)
+  local pending = redis.call('XPENDING', stream, group, from, '+', BUDGET_ENTRIES)
   local pause, has_more, returned = grace_pause or delay, 0, string.match(taken_from, '[^\n]*$')
   local excused_since = false
   for _, entry in ipairs(pending) do
@@ -112,8 +112,8 @@ local function claim_idle()
       return {claimed, deleted, has_more, 0, excused_since}
     end
   end
-  local is_end = #pending < 1000
-  from = is_end and '-' or '(' .. pending[1000][1]
+  local is_end = #pending < BUDGET_ENTRIES
+  from = is_end and '-' or '(' .. pending[BUDGET_ENTRIES][1]
   redis.call('SET', search, from .. ' ' .. consumer, 'PX', lease)
   return {claimed, deleted, has_more, is_end and pause or 30, excused_since}
 end

@@ -1,4 +1,5 @@
 -- Reading the sorted sets of delayed and failing tasks in bounded steps.
+--#include "reads.lua"
 --#include "retry_member.lua"
 
 -- Compares bytes, as sorted sets do. Lua's own `<` follows the server's locale.
@@ -37,8 +38,7 @@ local function walk_set(key, cursor, limit, visit)
       visit(member)
     end
     rank, limit, bytes_left = rank + #members, limit - #members, bytes_left - bytes
-    -- Several are read at once only after small ones, since a whole range could be too large.
-    count = bytes < 32768 and math.min(2 * count, 16) or 1
+    count = next_read_count(count, bytes)
   end
   local next = redis.call('ZRANGE', key, rank, rank, 'WITHSCORES')
   if #next == 0 then return nil end

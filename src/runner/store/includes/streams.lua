@@ -4,6 +4,7 @@
 --#include "index_member.lua"
 --#include "lists.lua"
 --#include "messages.lua"
+--#include "reads.lua"
 --#include "retry_field.lua"
 
 local function later_id(id, other) return is_before(id, other) and other or id end
@@ -33,8 +34,7 @@ local function walk_stream(command, key, from, to, limit, visit)
       visit(last, entry[2])
     end
     from, limit, bytes_left = '(' .. last, limit - #entries, bytes_left - bytes
-    -- Several are read at once only after small ones, since a whole range could be too large.
-    count = bytes < 32768 and math.min(2 * count, 16) or 1
+    count = next_read_count(count, bytes)
   end
   return last, true
 end

@@ -14,7 +14,7 @@ local place, group, cursor = unpack(ARGV, 4, 6)
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
-local LIMIT = 500
+local LIMIT = BUDGET_TASKS
 local stale, bytes_left = {}, BUDGET_BYTES
 if place == 'failing' then
   -- A runner's ACL has no ZCOUNT to seek with. So a member counts as live while any task has its score.

@@ -7,6 +7,7 @@
 -- member, its error, and its id with its fields.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/reads.lua"
 --#include "../includes/retry_member.lua"
 --#include "../includes/scores.lua"
 
@@ -17,7 +18,7 @@ local is_wanted = {}
 for i = 6, #ARGV do is_wanted[tonumber(ARGV[i])] = true end
 
 -- A larger task is left to the ordinary offers, or every instance would keep reading it.
-local MOST_BYTES = 262144
+local MOST_BYTES = REFUSED_BUDGET_BYTES
 
 local latest = server_millis() + longest_pause + 1
 local digests, rows, count, bytes_left = {}, {}, 1, MOST_BYTES
@@ -40,7 +41,6 @@ while tasks_left > 0 and bytes_left > 0 do
   if #found < 2 * count then return {0, digests, rows} end
 
   rank, tasks_left, bytes_left = rank + count, tasks_left - count, bytes_left - bytes
-  -- Several are read at once only after small ones, since a whole range could be too large.
-  count = bytes < 32768 and math.min(2 * count, 16) or 1
+  count = next_read_count(count, bytes)
 end
 return {rank, digests, rows}

@@ -8,6 +8,7 @@
 --#include "../includes/append.lua"
 --#include "../includes/emptied.lua"
 --#include "../includes/fence.lua"
+--#include "../includes/reads.lua"
 --#include "../includes/retry_member.lua"
 --#include "moves.lua"
 
@@ -51,7 +52,6 @@ while tasks_left > 0 and bytes_left > 0 do
   end
   redis.call('ZREM', retries, unpack(tasks))
   tasks_left, bytes_left = tasks_left - #tasks, bytes_left - bytes
-  -- Several are read at once only after small ones, since a whole range could be too large.
-  count = bytes < 32768 and math.min(2 * count, 16) or 1
+  count = next_read_count(count, bytes)
 end
 return finish(0)

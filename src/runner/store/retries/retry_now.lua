@@ -18,7 +18,7 @@ local now = digits(server_millis())
 local rank = at == '' and redis.call('ZCOUNT', retries, '-inf', now)
   or redis.call('ZCOUNT', retries, '-inf', '(' .. at) + skipped
 local count, left, has_more = 0, BUDGET_BYTES, true
-for _ = 1, 1000 do
+for _ = 1, BUDGET_ENTRIES do
   local task, due = unpack(redis.call('ZRANGE', retries, rank, rank, 'WITHSCORES'))
   has_more = task ~= nil
   if not task or left < 0 then break end

@@ -22,7 +22,7 @@ if score then
   check(redis.call('ZRANGE', retries, rank, rank)[1])
 end
 if not found then
-  local cursor, reached = walk_set(retries, from, 1000, check)
+  local cursor, reached = walk_set(retries, from, BUDGET_ENTRIES, check)
   -- The index lacks tasks with a short backoff, and is wrong about those that an older release has stored or moved.
   local may_follow = cursor
     and (score or redis.call('ZCOUNT', index, reached, '+inf') ~= redis.call('ZCOUNT', retries, reached, '+inf'))

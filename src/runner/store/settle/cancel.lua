@@ -37,7 +37,7 @@ local function request()
   local now = server_millis()
   redis.call('ZADD', cancelled, digits(now), id)
   -- Those that no instance of this version has ended.
-  local outdated = redis.call('ZRANGE', cancelled, '-inf', digits(now - CANCELLATION_LASTS), 'BYSCORE', 'LIMIT', 0, 1000)
+  local outdated = redis.call('ZRANGE', cancelled, '-inf', digits(now - CANCELLATION_LASTS), 'BYSCORE', 'LIMIT', 0, BUDGET_ENTRIES)
   call_in_parts('ZREM', cancelled, outdated)
   redis.call('PEXPIRE', cancelled, CANCELLATION_LASTS)
   -- If the user may not publish, the instances find the id with their next heartbeats.
@@ -95,7 +95,7 @@ end
 
 if cursor == 'listed' or cursor == 'early' then
   local examined, removed, last_members = 0, {}, {}
-  while examined < #listed_ids and bytes_read < 262144 do
+  while examined < #listed_ids and bytes_read < CANCEL_BUDGET_BYTES do
     examined = examined + 1
     local task = look_up(listed_ids[examined])
     local batch = task and cursor == 'early' and batch_of_task(task)
@@ -121,7 +121,7 @@ if not place then
   place, from = 'retries', '0'
 end
 if place == 'retries' then
-  local prefix, members_left, bytes_left = retry_member_prefix(id), 1000, BUDGET_BYTES
+  local prefix, members_left, bytes_left = retry_member_prefix(id), BUDGET_ENTRIES, BUDGET_BYTES
   repeat
     -- A few at a time, since the server copies all that it scans.
     local found
@@ -137,7 +137,7 @@ if place == 'retries' then
   if string.match(id, '^%d+%-%d+$') and is_before(from, id) then from = '(' .. id end
 end
 local task, following = nil, {}
-local last, has_more = walk_stream('XRANGE', stream.key, from, '+', 1000, function(entry, fields)
+local last, has_more = walk_stream('XRANGE', stream.key, from, '+', BUDGET_ENTRIES, function(entry, fields)
   if not task then
     task = task_in_entry(id, entry, fields)
     return

@@ -12,7 +12,7 @@ local function undeleted(stream, group, delivered)
     local to, entry = is_last and delivered or '(' .. pending[i][1], nil
     repeat
       entry = redis.call('XRANGE', stream, entry and '(' .. entry[1] or from, to, 'COUNT', 1)[1]
-      if entry and (#ids == 1000 or bytes > BUDGET_BYTES) then return nil end
+      if entry and (#ids == BUDGET_ENTRIES or bytes > BUDGET_BYTES) then return nil end
       if entry then ids[#ids + 1], bytes = entry[1], bytes + size_of(entry[2]) end
     until not entry
     if is_last then break end
