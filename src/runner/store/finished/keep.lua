@@ -8,36 +8,59 @@
 -- Beyond as many records as it adds, a script deletes this many, so that a lower limit takes effect.
 local EXTRA_DELETIONS = 100
 
--- The message or the member of a task that `endings.add` takes.
+-- The JSON that describes a task of `endings.add`: its message, or else its member of a set, or else only its name.
 local function message_of(task)
-  return task.message or task.fields and value_of(task.fields, 'payload') or task.member or cjson.encode({task = task.name})
+  if task.message then return task.message end
+  local message = task.fields and value_of(task.fields, 'payload')
+  return message or task.member or cjson.encode({task = task.name})
 end
 
--- Nothing if the server is full, where tasks have to end all the same.
+-- Collects the tasks to keep, until `finished.commit`. Returns nil if the server is full, where tasks have to end all the same.
 local function open_finished(queue)
   if not pcall(check_memory, queue.finished_expiries) then return nil end
-  local lasts, most = string.match(queue.retention, '^(%d+) (%d*)$')
-  lasts, most = tonumber(lasts), tonumber(most)
-  local finished, records, expiries, values = {}, open_records(queue.finished, queue.finished_expiries), {}, {}
-  local now = digits(records.now())
 
+  local kept_ms, most_kept = string.match(queue.retention, '^(%d+) (%d*)$')
+  kept_ms = tonumber(kept_ms)
+  -- Nil if any number of tasks is kept.
+  most_kept = tonumber(most_kept)
+
+  local records = open_records(queue.finished, queue.finished_expiries)
+  local now = digits(records.now())
+  -- The two lists for `records.put_all`.
+  local expiries, values = {}, {}
+  local finished = {}
+
+  -- Notes the record of a task of `endings.add`.
   function finished.add(task, outcome)
-    local run = task.run or attempts_in_retry_field(task.fields and value_of(task.fields, 'retry'))
-    push_pair(expiries, lasts, task.id)
-    push_pair(values, task.id, outcome .. ' ' .. now .. ' ' .. run .. '\n' .. string.sub(message_of(task), 1, FINISHED_MESSAGE_BYTES))
+    local run = task.run
+    if not run then
+      local retry = task.fields and value_of(task.fields, 'retry')
+      run = attempts_in_retry_field(retry)
+    end
+    local message = string.sub(message_of(task), 1, FINISHED_MESSAGE_BYTES)
+
+    push_pair(expiries, kept_ms, task.id)
+    push_pair(values, task.id, outcome .. ' ' .. now .. ' ' .. run .. '\n' .. message)
   end
 
-  local function delete_range(...) in_parts(redis.call('ZRANGE', queue.finished_expiries, ...), records.delete) end
+  -- Deletes up to `count` records that expire too late, and as many of those beyond the newest `most_kept`.
+  local function delete_excess(count)
+    -- Records from a longer retention would pass for the newest. The minute allows for a clock that was set back.
+    local too_late = digits(records.now() + kept_ms + 60000)
+    local overlong = redis.call('ZRANGE', queue.finished_expiries, too_late, '+inf', 'BYSCORE', 'LIMIT', 0, count)
+    in_parts(overlong, records.delete)
+
+    -- Negative ranks count from the newest.
+    local excess = redis.call('ZRANGE', queue.finished_expiries, digits(-most_kept - count), digits(-most_kept - 1))
+    in_parts(excess, records.delete)
+  end
 
   function finished.commit()
-    if not values[1] then return end
-    local step = math.floor(#values / 2) + EXTRA_DELETIONS
+    local added_count = math.floor(#values / 2)
+    if added_count == 0 then return end
+
     records.put_all(expiries, values)
-    if most then
-      -- Records from a longer retention would pass for the newest. The minute allows for a clock that was set back.
-      delete_range(digits(records.now() + lasts + 60000), '+inf', 'BYSCORE', 'LIMIT', 0, step)
-      delete_range(digits(-most - step), digits(-most - 1))
-    end
+    if most_kept then delete_excess(added_count + EXTRA_DELETIONS) end
     records.commit()
   end
   return finished

@@ -1,0 +1,68 @@
+-- The part of end.lua for a queue that has limits: it frees permits, and records the runs of coalescing tasks.
+--#include "../coalesce/key.lua"
+--#include "../coalesce/keyless.lua"
+--#include "../limits/records.lua"
+
+-- Collects the ending tasks that may have permits. The queue's limits must be open. `dead_keys` is optional.
+local function open_limited_endings(queue, endings, dead_keys)
+  local limited = {}
+  -- Three parallel lists of the tasks that have named their only lane, and may be its holder.
+  local holder_lanes, holder_entries, holder_ids = {}, {}, {}
+  local other_ids = {}
+  -- The coalescing lanes whose task has run, and the stream's length when the first of them was noted.
+  local noted_lanes = {}
+  local stream_length
+  -- The name of the last limit that was found not to coalesce.
+  local plain_limit
+
+  -- If a task coalesces, records its run, so that no older task of its key runs after it.
+  local function note_run(task)
+    -- Loading a holder would keep `hand_over` from passing its permit on, so this asks its limit first.
+    if task.lane and not queue.opened_limits.limit_of(task.lane).coalescing then
+      plain_limit = limit_of_lane(task.lane)
+      return
+    end
+
+    local lane, order = note_last_run(queue, endings, task.id)
+    if not lane then return end
+    table.insert(noted_lanes, lane)
+    if dead_keys then dead_keys.add(task, lane.name, order) end
+    stream_length = stream_length or redis.call('XLEN', queue.stream)
+  end
+
+  -- Notes a task of `endings.add`, whose permits `limited.free_permits` will free.
+  function limited.add(task)
+    local has_run = task.outcome and task.outcome ~= 'cancelled'
+    local has_plain_limit = task.lane and plain_limit and string.find(task.lane, plain_limit, 1, true) == 1
+    if has_run and not has_plain_limit then note_run(task) end
+
+    if task.lane then
+      local at = #holder_ids + 1
+      holder_lanes[at] = task.lane
+      holder_entries[at] = task.entry
+      holder_ids[at] = task.id
+    else
+      other_ids[#other_ids + 1] = task.id
+    end
+  end
+
+  -- Forgets the noted runs if deleting this many entries empties the stream: no older task can then be on its way through it.
+  function limited.forget_runs_if_drained(deleted_count)
+    if #noted_lanes == 0 or stream_length > deleted_count then return end
+    for _, lane in ipairs(noted_lanes) do
+      if not awaits_keyless(queue.opened_limits, lane) then lane.newest = nil end
+    end
+  end
+
+  -- `pass_permits` is the shortcut `hand_over`. It adds the holders that it cannot deal with to `other_ids`.
+  function limited.free_permits(limits, pass_permits)
+    if #holder_ids > 0 then pass_permits(limits, holder_lanes, holder_entries, holder_ids, other_ids) end
+    for _, id in ipairs(other_ids) do limits.task_ended(id) end
+  end
+
+  -- Writes which of the noted lanes have dead letters.
+  function limited.commit_dead_keys()
+    if dead_keys and #noted_lanes > 0 then dead_keys.commit() end
+  end
+  return limited
+end
