@@ -7,11 +7,20 @@ local SHORT_STREAM = 500
 -- they wait, and afterwards only beside slower retries or in a stream with more than LONG_STREAM entries.
 local SHORT_DELAY, LONG_STREAM = 1000, 100000
 
-local function is_longer(stream, length) return (tonumber(redis.pcall('XLEN', stream)) or 0) > length end
+-- Whether a stream has more than `length` entries. False if it cannot be read.
+local function is_longer(stream, length)
+  local entry_count = tonumber(redis.pcall('XLEN', stream)) or 0
+  return entry_count > length
+end
 
 -- Indexes new entries, given as a list of task ids and entry ids in turn. A failure only makes a search slower.
 local function index_entries(index, stream, ids)
   if #ids == 0 or not is_longer(stream, SHORT_STREAM) then return end
-  for i = 1, #ids, 2 do ids[i], ids[i + 1] = '0', index_member(ids[i], ids[i + 1]) end
-  redis.pcall('ZADD', index, unpack(ids))
+
+  local scores_and_members = {}
+  for i = 1, #ids, 2 do
+    scores_and_members[i] = '0'
+    scores_and_members[i + 1] = index_member(ids[i], ids[i + 1])
+  end
+  redis.pcall('ZADD', index, unpack(scores_and_members))
 end

@@ -1,20 +1,25 @@
 -- Reading the sorted sets of delayed and failing tasks in bounded steps.
+--#include "lists.lua"
 --#include "reads.lua"
 --#include "retry_member.lua"
 
--- Compares bytes, as sorted sets do. Lua's own `<` follows the server's locale.
+-- Whether a member comes before all that start with this prefix. It compares bytes, as sorted sets do. Lua's own `<` follows the
+-- server's locale.
 local function sorts_before(member, prefix)
   for i = 1, #prefix do
-    local byte, other = string.byte(member, i) or -1, string.byte(prefix, i)
-    if byte ~= other then return byte < other end
+    local member_byte = string.byte(member, i)
+    if not member_byte then return true end
+    local prefix_byte = string.byte(prefix, i)
+    if member_byte ~= prefix_byte then return member_byte < prefix_byte end
   end
   return false
 end
 
--- The rank of the first member that is not before this score and prefix. Any number of members can share a score.
--- Also returns how many bytes it has read.
+-- The rank of the first member that is not before this score and prefix. It is a binary search, since any number of members can
+-- share a score. Also returns how many bytes it has read.
 local function seek(key, score, prefix)
-  local low, high = redis.call('ZCOUNT', key, '-inf', '(' .. score), redis.call('ZCOUNT', key, '-inf', score)
+  local low = redis.call('ZCOUNT', key, '-inf', '(' .. score)
+  local high = redis.call('ZCOUNT', key, '-inf', score)
   local bytes = 0
   while low < high do
     local middle = math.floor((low + high) / 2)
@@ -25,42 +30,69 @@ local function seek(key, score, prefix)
   return low, bytes
 end
 
--- Visits at most `limit` members or 1 MiB. Returns the next cursor and its score, or nil at the end. Ranks shift
--- between calls, so a cursor has the next member's score, its position among those with its prefix, and the prefix.
-local function walk_set(key, cursor, limit, visit)
-  local score, skipped, prefix = string.match(cursor, '^(%S+) (%d+) (.*)$')
-  local rank, count, bytes_left = score and seek(key, score, prefix) + skipped or 0, 1, BUDGET_BYTES
-  while limit > 0 and bytes_left > 0 do
-    local members, bytes = redis.call('ZRANGE', key, rank, rank + math.min(count, limit) - 1), 0
-    if #members == 0 then return nil end
-    for _, member in ipairs(members) do
-      bytes = bytes + #member
-      visit(member)
-    end
-    rank, limit, bytes_left = rank + #members, limit - #members, bytes_left - bytes
-    count = next_read_count(count, bytes)
-  end
-  local next = redis.call('ZRANGE', key, rank, rank, 'WITHSCORES')
-  if #next == 0 then return nil end
-  score, prefix = next[2], string.sub(next[1], 1, 44)
-  return score .. ' ' .. (rank - seek(key, score, prefix)) .. ' ' .. prefix, score
+-- Returns a cursor for the member at a rank, and that member's score. Nil if there is none. Ranks shift between calls, so a
+-- cursor is `<score> <skipped> <prefix>`: the member follows `skipped` others that have the same score and prefix.
+local function cursor_at_rank(key, rank)
+  -- Enough for the id with which a member starts.
+  local PREFIX_BYTES = 44
+
+  local member, score = unpack(redis.call('ZRANGE', key, rank, rank, 'WITHSCORES'))
+  if not member then return nil end
+  local prefix = string.sub(member, 1, PREFIX_BYTES)
+  local skipped = rank - seek(key, score, prefix)
+  return score .. ' ' .. skipped .. ' ' .. prefix, score
 end
 
--- Like `walk_set`, for a script that removes the members it visits. The cursor starts with how many are left of the initial
--- number, so that new members do not prolong the walk.
+-- The rank to which a cursor from `cursor_at_rank` points now. An empty cursor points to the first member.
+local function rank_at_cursor(key, cursor)
+  local score, skipped, prefix = string.match(cursor, '^(%S+) (%d+) (.*)$')
+  if not score then return 0 end
+  return seek(key, score, prefix) + tonumber(skipped)
+end
+
+-- Visits at most `limit` members or 1 MiB, from a cursor on. Returns the next cursor and its score, or nil at the end.
+local function walk_set(key, cursor, limit, visit)
+  local rank = rank_at_cursor(key, cursor)
+  local read_count = 1
+  local bytes_left = BUDGET_BYTES
+  while limit > 0 and bytes_left > 0 do
+    local members = redis.call('ZRANGE', key, rank, rank + math.min(read_count, limit) - 1)
+    if #members == 0 then return nil end
+    for _, member in ipairs(members) do visit(member) end
+
+    local bytes = size_of(members)
+    rank = rank + #members
+    limit = limit - #members
+    bytes_left = bytes_left - bytes
+    read_count = next_read_count(read_count, bytes)
+  end
+  return cursor_at_rank(key, rank)
+end
+
+-- Like `walk_set`, for a script that removes the members it visits. Its cursor is `<left> <cursor of walk_set>`. `left` counts
+-- down from the set's initial size, so that new members do not prolong the walk.
 local function drain_set(key, cursor, limit, visit)
-  local left, at = string.match(cursor == '' and redis.call('ZCARD', key) .. ' ' or cursor, '^(%d+) (.*)$')
+  if cursor == '' then cursor = redis.call('ZCARD', key) .. ' ' end
+  local left, walk_cursor = string.match(cursor, '^(%d+) (.*)$')
   left = tonumber(left)
-  at = walk_set(key, at, math.min(left, limit), function(member)
+
+  walk_cursor = walk_set(key, walk_cursor, math.min(left, limit), function(member)
     left = left - 1
     visit(member)
   end)
-  -- The members that the cursor would skip are gone.
-  return at and left > 0 and left .. ' ' .. string.gsub(at, ' %d+ ', ' 0 ', 1)
+  if not walk_cursor or left <= 0 then return nil end
+
+  -- The members that the cursor would skip are gone by the next call.
+  local skipping_none = string.gsub(walk_cursor, ' %d+ ', ' 0 ', 1)
+  return left .. ' ' .. skipping_none
 end
 
+-- The row that inspect/row.rs reads for a 'failing' or 'delayed' task: its state, its id and fields, its error and its score.
 local function member_row(state, key, member)
-  local id, fields, why = '', {'delayed', member}, ''
-  if state == 'failing' then id, fields, why = parse_retry_member(member) end
-  return {state, {id, fields}, why, redis.call('ZSCORE', key, member)}
+  local score = redis.call('ZSCORE', key, member)
+  if state == 'failing' then
+    local id, fields, why = parse_retry_member(member)
+    return {state, {id, fields}, why, score}
+  end
+  return {state, {'', {'delayed', member}}, '', score}
 end

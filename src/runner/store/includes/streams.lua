@@ -6,121 +6,186 @@
 --#include "messages.lua"
 --#include "reads.lua"
 --#include "retry_field.lua"
+--#include "texts.lua"
 
-local function later_id(id, other) return is_before(id, other) and other or id end
+local function later_id(id, other)
+  if is_before(id, other) then return other end
+  return id
+end
 
+-- The id of a stream's last entry, or '0-0' if it is empty.
 local function newest_id(key)
   local entry = redis.call('XREVRANGE', key, '+', '-', 'COUNT', 1)[1]
-  return entry and entry[1] or '0-0'
+  if not entry then return '0-0' end
+  return entry[1]
 end
 
--- Whether a backward range from this bound leaves out that id and all later ones.
+-- Whether a backward range begins before an id. Its `bound` is '+', a time in ms, an id, or '(' and an id to exclude.
 local function is_past(bound, id)
-  local ms, number = string.match(bound, '(%d+)%-?(%d*)')
-  return bound == '(' .. id or ms and is_before(ms .. '-' .. (number ~= '' and number or '18446744073709551615'), id)
+  local LARGEST_SEQUENCE = '18446744073709551615'
+
+  if bound == '(' .. id then return true end
+  local ms, sequence = string.match(bound, '(%d+)%-?(%d*)')
+  if not ms then return false end
+  if sequence == '' then sequence = LARGEST_SEQUENCE end
+  return is_before(ms .. '-' .. sequence, id)
 end
 
--- Visits at most `limit` entries or 1 MiB. Returns the last id visited, and whether there may be more.
+-- Calls `visit(id, fields)` for at most `limit` entries or 1 MiB. `command` is XRANGE or XREVRANGE. Returns the last id visited,
+-- and whether there may be more.
 local function walk_stream(command, key, from, to, limit, visit)
-  local count, bytes_left, last = 1, BUDGET_BYTES, nil
   local oldest = command == 'XREVRANGE' and redis.call('XRANGE', key, '-', '+', 'COUNT', 1)[1]
+  local read_count = 1
+  local bytes_left = BUDGET_BYTES
+  local last_id
   while limit > 0 and bytes_left > 0 do
     -- Redis goes through the whole stream for a backward range that begins before its first entry.
-    if oldest and is_past(from, oldest[1]) then return last, false end
-    local entries, bytes = redis.call(command, key, from, to, 'COUNT', math.min(count, limit)), 0
-    if #entries == 0 then return last, false end
+    if oldest and is_past(from, oldest[1]) then return last_id, false end
+    local entries = redis.call(command, key, from, to, 'COUNT', math.min(read_count, limit))
+    if #entries == 0 then return last_id, false end
+
+    local bytes = 0
     for _, entry in ipairs(entries) do
-      last, bytes = entry[1], bytes + size_of(entry[2])
-      visit(last, entry[2])
+      local id, fields = entry[1], entry[2]
+      bytes = bytes + size_of(fields)
+      visit(id, fields)
+      last_id = id
     end
-    from, limit, bytes_left = '(' .. last, limit - #entries, bytes_left - bytes
-    count = next_read_count(count, bytes)
+
+    from = '(' .. last_id
+    limit = limit - #entries
+    bytes_left = bytes_left - bytes
+    read_count = next_read_count(read_count, bytes)
   end
-  return last, true
+  return last_id, true
 end
 
--- The queue's stream as one group sees it. `dead_letters` has the same functions.
+-- The queue's stream as one group sees it. Beside the functions below, it has these fields:
+--   has_group   whether the group exists
+--   delivered   the id of the last entry that the group has fetched
+--   is_shared   whether the stream has other groups
 local function queue_stream(key, group)
   local self = {key = key, group = group, kind = 'entry', delivered = '0-0'}
-  for _, info in ipairs(redis.call('EXISTS', key) == 1 and redis.call('XINFO', 'GROUPS', key) or {}) do
-    info = to_map(info)
-    if info.name == group then
-      self.has_group, self.delivered = true, info['last-delivered-id']
-    else
-      self.is_shared = true
+  if redis.call('EXISTS', key) == 1 then
+    for _, row in ipairs(redis.call('XINFO', 'GROUPS', key)) do
+      local info = to_map(row)
+      if info.name == group then
+        self.has_group = true
+        self.delivered = info['last-delivered-id']
+      else
+        self.is_shared = true
+      end
     end
   end
 
-  local function pending(from, to) return self.has_group and redis.call('XPENDING', key, group, from, to, 1)[1] end
+  -- The first XPENDING row in a range, if any: id, consumer, idle time and number of deliveries.
+  local function first_pending(from, to) return self.has_group and redis.call('XPENDING', key, group, from, to, 1)[1] end
 
   -- The id of an entry's task, and whether the task belongs to this group.
-  function self.task(id, fields)
-    local first_id, _, owner = read_retry_field(fields)
-    return first_id or id, not (self.is_shared and owner and owner ~= '' and owner ~= group)
+  function self.task(entry_id, fields)
+    local task_id, _, retried_by = read_retry_field(fields)
+    if not task_id then return entry_id, true end
+
+    local is_foreign = self.is_shared and retried_by ~= '' and retried_by ~= group
+    return task_id, not is_foreign
   end
 
-  -- Nothing if the group has acknowledged the entry. Otherwise its XPENDING row, which is empty if it was not fetched.
-  function self.open(id) return is_before(self.delivered, id) and {} or pending(id, id) end
+  -- Tells whether an entry is still open. Returns an empty table if the group has not fetched it, its XPENDING row if it is
+  -- pending, and nil if it was acknowledged.
+  function self.open(id)
+    if is_before(self.delivered, id) then return {} end
+    return first_pending(id, id)
+  end
 
-  -- The state of an unacknowledged entry that this consumer has, or that nobody has.
+  -- The state of an unacknowledged entry that this consumer has. `consumer` is nil if nobody has fetched it.
   function self.state(consumer)
-    if not consumer or consumer == group .. ':returned' or consumer == group .. ':suspects' then return 'waiting' end
-    return string.find(consumer, group .. ':unknown:', 1, true) == 1 and 'unhandled' or 'running'
+    if not consumer then return 'waiting' end
+    -- These consumers are not instances. Entries that were handed back wait under their names.
+    if consumer == group .. ':returned' or consumer == group .. ':suspects' then return 'waiting' end
+    if starts_with(consumer, group .. ':unknown:') then return 'unhandled' end
+    return 'running'
   end
 
-  -- Where the range of unacknowledged entries starts.
+  -- The XRANGE bound at which the unacknowledged entries start.
   function self.start()
-    local first = pending('-', '+')
-    return first and first[1] or '(' .. self.delivered
+    local oldest = first_pending('-', '+')
+    if oldest then return oldest[1] end
+    return '(' .. self.delivered
   end
   return self
 end
 
+-- The dead letters as one group sees them, with the functions `task`, `open` and `start` of `queue_stream`.
 local function dead_letters(key, group)
   local self = {key = key, kind = 'dead'}
-  -- Also returns whether the letter names no group.
-  function self.task(id, fields)
-    local named = to_map(fields)
-    if named.delayed and not named.id then named.id = id_in_delayed(named.delayed) end
-    return named.id or id, (named.group or group) == group, not named.group
+
+  -- Returns the id of a letter's task, whether the letter counts as this group's, and whether it names no group.
+  function self.task(letter_id, fields)
+    local letter = to_map(fields)
+    local task_id = letter.id
+    if not task_id and letter.delayed then task_id = id_in_delayed(letter.delayed) end
+
+    local has_no_group = not letter.group
+    local is_ours = has_no_group or letter.group == group
+    return task_id or letter_id, is_ours, has_no_group
   end
+
+  -- Nobody fetches or acknowledges letters, so all are open and none has an XPENDING row.
   function self.open() return {} end
   function self.start() return '0-0' end
   return self
 end
 
--- Visits the entries in a state, or all that were 'handed back': those that consumers have, by consumer, and then the
--- waiting ones up to `to`. Returns the next cursor, which is an id and a consumer, or nil at the end.
-local function walk_queue(queue, state, cursor, to, limit, visit)
-  local after, current = string.match(cursor, '^(%S+) (.*)$')
-  local consumers, bytes_left = {}, BUDGET_BYTES
-  if queue.has_group and current ~= '' then
-    for _, info in ipairs(redis.call('XINFO', 'CONSUMERS', queue.key, queue.group)) do
-      info = to_map(info)
-      local own = queue.state(info.name)
-      local matches = own == state or state == 'handed back' and own ~= 'running'
-      if matches and info.pending > 0 and info.name >= (current or '') then table.insert(consumers, info.name) end
-    end
+-- The sorted names, from `first_name` on, of the consumers that have entries in a state. 'handed back' is any but 'running'.
+local function consumers_in_state(view, state, first_name)
+  local names = {}
+  for _, row in ipairs(redis.call('XINFO', 'CONSUMERS', view.key, view.group)) do
+    local info = to_map(row)
+    local its_state = view.state(info.name)
+    local matches = its_state == state or (state == 'handed back' and its_state ~= 'running')
+    if matches and info.pending > 0 and info.name >= first_name then table.insert(names, info.name) end
   end
-  table.sort(consumers)
+  table.sort(names)
+  return names
+end
+
+-- Calls `visit(id, fields, XPENDING row)` for at most `limit` entries of a `queue_stream` that are in a state, up to the id `to`.
+-- Pending entries come first, by consumer. For the state 'waiting', those that nobody has fetched follow, without a row.
+-- Returns the next cursor, or nil at the end. A cursor is `<last id> <its consumer>`, with an empty consumer in the second part.
+local function walk_queue(view, state, cursor, to, limit, visit)
+  local cursor_id, cursor_consumer = string.match(cursor, '^(%S+) (.*)$')
+  local is_past_consumers = cursor_consumer == ''
+  local consumers = {}
+  if view.has_group and not is_past_consumers then consumers = consumers_in_state(view, state, cursor_consumer or '') end
+
+  local bytes_left = BUDGET_BYTES
   for _, name in ipairs(consumers) do
-    local from = name == current and '(' .. after or '-'
-    for _, pending in ipairs(redis.call('XPENDING', queue.key, queue.group, from, to, limit, name)) do
+    local from = '-'
+    if name == cursor_consumer then from = '(' .. cursor_id end
+    for _, pending in ipairs(redis.call('XPENDING', view.key, view.group, from, to, limit, name)) do
+      local id = pending[1]
       -- An entry stays pending when it is trimmed from the stream.
-      local entry = redis.call('XRANGE', queue.key, pending[1], pending[1])[1] or {pending[1], {}}
-      limit, bytes_left = limit - 1, bytes_left - size_of(entry[2])
-      visit(entry[1], entry[2], pending)
-      if limit == 0 or bytes_left <= 0 then return entry[1] .. ' ' .. name end
+      local entry = redis.call('XRANGE', view.key, id, id)[1] or {id, {}}
+      local fields = entry[2]
+      limit = limit - 1
+      bytes_left = bytes_left - size_of(fields)
+      visit(id, fields, pending)
+      if limit == 0 or bytes_left <= 0 then return id .. ' ' .. name end
     end
   end
   if state ~= 'waiting' then return nil end
-  local from = '(' .. later_id(current == '' and after or '0-0', queue.delivered)
-  local last, has_more = walk_stream('XRANGE', queue.key, from, to, limit, visit)
-  return has_more and last .. ' ' or nil
+
+  local after = view.delivered
+  if is_past_consumers then after = later_id(cursor_id, after) end
+  local last_id, has_more = walk_stream('XRANGE', view.key, '(' .. after, to, limit, visit)
+  if not has_more then return nil end
+  return last_id .. ' '
 end
 
+-- The row that inspect/row.rs reads for an entry or a dead letter. `pending` is its XPENDING row, if it has one.
 local function entry_row(stream, id, fields, pending)
-  return {stream.kind, {id, fields}, pending and pending[2] or '', pending and pending[4] or 0}
+  local _, consumer, _, deliveries = unpack(pending or {})
+  return {stream.kind, {id, fields}, consumer or '', deliveries or 0}
 end
 
 -- The id up to which a stream's index is complete, if that is known.
@@ -130,10 +195,11 @@ local function read_mark(index)
   return mark and entry_in_index_mark(mark)
 end
 
--- Removes the mark once all entries before it have ended.
+-- Removes an index's mark once all entries up to it have ended.
 local function drop_passed_mark(stream, index)
   local mark = read_mark(index)
-  if mark and #redis.call('XRANGE', stream.key, stream.start(), mark, 'COUNT', 1) == 0 then
-    redis.call('ZREM', index, index_mark(mark))
-  end
+  if not mark then return end
+
+  local open_entry = redis.call('XRANGE', stream.key, stream.start(), mark, 'COUNT', 1)[1]
+  if not open_entry then redis.call('ZREM', index, index_mark(mark)) end
 end
