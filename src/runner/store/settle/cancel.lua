@@ -28,87 +28,172 @@ local queue = new_queue(KEYS, ARGV)
 local id, channel, cursor = unpack(ARGV, 6, 8)
 local listed_ids = slice(ARGV, 9)
 
-local endings, retries, retries_index = open_endings(queue), queue.retries, queue.retries_index
-local cancelled, stream = queue.cancelled, queue_stream(queue.stream, queue.group)
-check_access(cancelled, 'ZREM')
+local endings = open_endings(queue)
+local stream = queue_stream(queue.stream, queue.group)
+local bytes_read = 0
+check_access(queue.cancelled, 'ZREM')
+
+local function is_entry_id(text) return string.find(text, '^%d+%-%d+$') ~= nil end
 
 -- Keeps the id where all instances look, and notifies them.
-local function request()
+local function request_cancellation()
   local now = server_millis()
-  redis.call('ZADD', cancelled, digits(now), id)
-  -- Those that no instance of this version has ended.
-  local outdated = redis.call('ZRANGE', cancelled, '-inf', digits(now - CANCELLATION_LASTS), 'BYSCORE', 'LIMIT', 0, BUDGET_ENTRIES)
-  call_in_parts('ZREM', cancelled, outdated)
-  redis.call('PEXPIRE', cancelled, CANCELLATION_LASTS)
+  redis.call('ZADD', queue.cancelled, digits(now), id)
+
+  -- Forgets old requests, whose tasks no instance of this version has ended.
+  local too_old = digits(now - CANCELLATION_LASTS)
+  local outdated = redis.call('ZRANGE', queue.cancelled, '-inf', too_old, 'BYSCORE', 'LIMIT', 0, BUDGET_ENTRIES)
+  call_in_parts('ZREM', queue.cancelled, outdated)
+  redis.call('PEXPIRE', queue.cancelled, CANCELLATION_LASTS)
+
   -- If the user may not publish, the instances find the id with their next heartbeats.
   redis.pcall('PUBLISH', channel, id)
-  return 'requested'
 end
 
+-- Ends a task, or asks its instance to. Returns the script's reply.
 local function cancel(task)
-  if task.is_running then return request() end
+  if task.is_running then
+    request_cancellation()
+    return 'requested'
+  end
   endings.add(task)
   endings.commit()
   return 'removed'
 end
 
--- What `endings.add` needs. Nothing unless this is the task's entry, and it has not ended.
+-- The wanted task as `endings.add` takes it. Nil unless this is its entry, and it has not ended.
 local function task_in_entry(wanted, entry, fields)
   local task_id, is_ours = stream.task(entry, fields)
-  local pending = task_id == wanted and is_ours and stream.open(entry)
+  if task_id ~= wanted or not is_ours then return nil end
+  local pending = stream.open(entry)
   if not pending then return nil end
+
   local task = entry_task(queue, wanted, entry, fields, pending)
-  task.is_running = stream.state(pending[2]) == 'running'
+  local consumer = pending[2]
+  task.is_running = stream.state(consumer) == 'running'
   return task
 end
 
-local bytes_read = 0
+-- Like `task_in_entry`, but reads the entry. `entry_id` may be nil.
 local function task_at(wanted, entry_id)
   local entry = entry_id and redis.call('XRANGE', stream.key, entry_id, entry_id)[1]
   if not entry then return nil end
-  bytes_read = bytes_read + size_of(entry[2])
-  return task_in_entry(wanted, entry[1], entry[2])
+  local fields = entry[2]
+  bytes_read = bytes_read + size_of(fields)
+  return task_in_entry(wanted, entry[1], fields)
 end
 
--- Finds a task without a search. An index that cannot be read counts as empty.
+-- Finds a task through the index of the retries, or that of the stream. An index that cannot be read counts as empty.
+local function look_up_in_indexes(wanted)
+  local is_read, member, bytes = pcall(find_retry, queue, wanted)
+  if is_read then
+    bytes_read = bytes_read + bytes
+    if member then return failing_task(queue.retries, queue.retries_index, member) end
+  end
+
+  local from, to = index_range_of_task(wanted)
+  local indexed = redis.pcall('ZRANGE', queue.index, from, to, 'BYLEX', 'LIMIT', 0, 1)[1]
+  return indexed and task_at(wanted, indexed_entry(indexed))
+end
+
+-- Finds a task without a search: behind a limit, in the entry that its record or its id names, or through an index.
 local function look_up(wanted)
   local record = used_limits(queue) and queue.opened_limits.task(wanted)
   if record and record.fields then
     bytes_read = bytes_read + size_of_fields(record.fields)
     return {id = wanted, record = record}
   end
-  local task = task_at(wanted, record and record.entry or string.match(wanted, '^%d+%-%d+$'))
-  if task then return task end
 
-  local is_read, member, probed = pcall(find_retry, queue, wanted)
-  bytes_read = bytes_read + (probed or 0)
-  if is_read and member then return failing_task(retries, retries_index, member) end
-  local from, to = index_range_of_task(wanted)
-  local indexed = redis.pcall('ZRANGE', queue.index, from, to, 'BYLEX', 'LIMIT', 0, 1)[1]
-  return indexed and task_at(wanted, indexed_entry(indexed))
+  local likely_entry = record and record.entry
+  if not likely_entry and is_entry_id(wanted) then likely_entry = wanted end
+  return task_at(wanted, likely_entry) or look_up_in_indexes(wanted)
 end
 
+-- The id of the batch of a task from `look_up`, if it is a member of one.
 local function batch_of_task(task)
   local fields = task.fields or queue.opened_limits.list_fields(task.id, task.record.fields)
-  return batch_of((tag_of(fields)))
+  local tag = tag_of(fields)
+  return batch_of(tag)
 end
 
-if cursor == 'listed' or cursor == 'early' then
-  local examined, removed, last_members = 0, {}, {}
+-- Removes the listed tasks that wait and need no search, optionally except the last of each batch. Returns the script's reply.
+local function remove_listed(spares_last_members)
+  local examined = 0
+  local removed = {}
+  local spared_by_batch = {}
   while examined < #listed_ids and bytes_read < CANCEL_BUDGET_BYTES do
     examined = examined + 1
     local task = look_up(listed_ids[examined])
-    local batch = task and cursor == 'early' and batch_of_task(task)
-    -- This member stays for now, and so the previous one can go.
-    if batch then task, last_members[batch] = last_members[batch], task end
+    local batch = task and spares_last_members and batch_of_task(task)
+    if batch then
+      -- This member stays for now, and so the previous one can go.
+      local previous = spared_by_batch[batch]
+      spared_by_batch[batch] = task
+      task = previous
+    end
     if task and not task.is_running then
       endings.add(task)
-      removed[#removed + 1] = task.id
+      table.insert(removed, task.id)
     end
   end
-  if removed[1] then endings.commit() end
+
+  if #removed > 0 then endings.commit() end
   return {examined, removed}
 end
+
+-- Searches one step of the retries, and cancels the task if it is there. Returns the script's reply, or nil at the set's end.
+local function search_retries(scan_cursor)
+  local prefix = retry_member_prefix(id)
+  local members_left = BUDGET_ENTRIES
+  local bytes_left = BUDGET_BYTES
+  while members_left > 0 and bytes_left > 0 do
+    -- A few at a time, since the server copies all that it scans.
+    local next_cursor, members_and_scores = unpack(redis.call('ZSCAN', queue.retries, scan_cursor, 'COUNT', 8))
+    for i = 1, #members_and_scores, 2 do
+      local member = members_and_scores[i]
+      if starts_with(member, prefix) then return cancel(failing_task(queue.retries, queue.retries_index, member)) end
+    end
+    if next_cursor == '0' then return nil end
+
+    scan_cursor = next_cursor
+    members_left = members_left - math.max(#members_and_scores / 2, 1)
+    bytes_left = bytes_left - size_of(members_and_scores)
+  end
+  return 'retries ' .. scan_cursor
+end
+
+-- Searches one step of the stream, and cancels the task if it is there. Returns the script's reply, or nil at the stream's end.
+local function search_stream(from)
+  local task
+  -- Whoever cancels a list of tasks asks for the following ones next, so they are indexed.
+  local following = {}
+  local last, has_more = walk_stream('XRANGE', stream.key, from, '+', BUDGET_ENTRIES, function(entry, fields)
+    if not task then
+      task = task_in_entry(id, entry, fields)
+      return
+    end
+    local task_id, is_ours = stream.task(entry, fields)
+    local needs_index = task_id ~= entry and is_ours and stream.open(entry)
+    if needs_index then push_pair(following, task_id, entry) end
+  end)
+
+  if task then
+    local reply = cancel(task)
+    index_entries(queue.index, stream.key, following)
+    return reply
+  end
+  if has_more then return 'stream (' .. last end
+  return nil
+end
+
+-- Takes the request back after a search that has found nothing. Returns the script's reply.
+local function withdraw_request()
+  if redis.call('ZREM', queue.cancelled, id) == 1 then return 'none' end
+  -- The id is gone, so an instance has ended the task meanwhile.
+  return 'requested'
+end
+
+if cursor == 'listed' or cursor == 'early' then return remove_listed(cursor == 'early') end
 
 -- At every step, since a task can be held back during the search.
 local known = look_up(id)
@@ -117,40 +202,15 @@ if known then return cancel(known) end
 local place, from = string.match(cursor, '^(%S+) (.*)$')
 if not place then
   -- It can be among the retries, or back in the stream as another entry. From now on it does not go from there to the retries.
-  request()
+  request_cancellation()
   place, from = 'retries', '0'
 end
 if place == 'retries' then
-  local prefix, members_left, bytes_left = retry_member_prefix(id), BUDGET_ENTRIES, BUDGET_BYTES
-  repeat
-    -- A few at a time, since the server copies all that it scans.
-    local found
-    from, found = unpack(redis.call('ZSCAN', retries, from, 'COUNT', 8))
-    for i = 1, #found, 2 do
-      if starts_with(found[i], prefix) then return cancel(failing_task(retries, retries_index, found[i])) end
-    end
-    members_left, bytes_left = members_left - math.max(#found / 2, 1), bytes_left - size_of(found)
-  until from == '0' or members_left <= 0 or bytes_left <= 0
-  if from ~= '0' then return 'retries ' .. from end
-  -- The new entry of a failed task comes after its first one.
+  local reply = search_retries(from)
+  if reply then return reply end
+
   from = stream.start()
-  if string.match(id, '^%d+%-%d+$') and is_before(from, id) then from = '(' .. id end
+  -- The new entry of a failed task comes after its first one.
+  if is_entry_id(id) and is_before(from, id) then from = '(' .. id end
 end
-local task, following = nil, {}
-local last, has_more = walk_stream('XRANGE', stream.key, from, '+', BUDGET_ENTRIES, function(entry, fields)
-  if not task then
-    task = task_in_entry(id, entry, fields)
-    return
-  end
-  local task_id, is_ours = stream.task(entry, fields)
-  if task_id ~= entry and is_ours and stream.open(entry) then push_pair(following, task_id, entry) end
-end)
-if task then
-  local outcome = cancel(task)
-  -- Whoever cancels a list of tasks asks for these next.
-  index_entries(queue.index, stream.key, following)
-  return outcome
-end
-if has_more then return 'stream (' .. last end
--- If the id is gone, an instance has ended the task meanwhile.
-return redis.call('ZREM', cancelled, id) == 1 and 'none' or 'requested'
+return search_stream(from) or withdraw_request()

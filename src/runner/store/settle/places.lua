@@ -4,35 +4,51 @@
 --#include "../includes/sets.lua"
 --#include "../includes/texts.lua"
 
--- Without a set, the member has been removed already.
+-- The task in a member of a set of delayed tasks. Without a `set`, the member has been removed already.
 local function delayed_task(set, member)
   local head = parse_head(member)
+  local task = {id = '', name = head.task, tag = '', set = set, member = member}
+  if type(head.id) == 'string' then task.id = head.id end
+  if type(head.target) == 'string' then task.queue = head.target end
+
+  -- The header with the empty name is the workflow tag.
   local tag = type(head.headers) == 'table' and head.headers['']
-  return {id = type(head.id) == 'string' and head.id or '', name = head.task, tag = type(tag) == 'string' and tag or '',
-    queue = type(head.target) == 'string' and head.target or nil, set = set, member = member}
+  if type(tag) == 'string' then task.tag = tag end
+  return task
 end
 
--- The member of a task that waits for a retry. Unlike `seek`, this needs no command beyond a runner's ACL.
--- Also returns how many bytes it has read.
+-- Returns the member of a task that waits for a retry, or nil, and how many bytes it has read. It is a binary search among the
+-- members with the score that the index has for the task. Unlike `seek`, it needs no command beyond a runner's ACL.
 local function find_retry(queue, id)
-  local score, prefix, low, high = redis.call('ZSCORE', queue.retries_index, id), retry_member_prefix(id), 0, 4096
+  local MOST_SEARCHED = 4096
+
+  local score = redis.call('ZSCORE', queue.retries_index, id)
+  if not score then return nil, 0 end
+
+  local prefix = retry_member_prefix(id)
+  local low, high = 0, MOST_SEARCHED
   local bytes = 0
-  while score and low < high do
+  while low < high do
     local middle = math.floor((low + high) / 2)
     local member = redis.call('ZRANGE', queue.retries, score, score, 'BYSCORE', 'LIMIT', middle, 1)[1]
-    bytes = bytes + #(member or '')
-    if member and starts_with(member, prefix) then return member, bytes end
+    if member then
+      bytes = bytes + #member
+      if starts_with(member, prefix) then return member, bytes end
+    end
     if member and sorts_before(member, prefix) then low = middle + 1 else high = middle end
   end
   return nil, bytes
 end
 
+-- The task in a member of the set of retries.
 local function failing_task(set, index, member)
   local id, fields = parse_retry_member(member)
   return {id = id, fields = fields, set = set, index = index, member = member}
 end
 
--- `pending` is the entry's XPENDING row. One that was never fetched has to be deleted, even in a stream that keeps entries.
+-- The task in an entry of the stream. `pending` is the entry's XPENDING row, which is empty if it was never fetched.
 local function entry_task(queue, task_id, entry, fields, pending)
-  return {id = task_id, fields = fields, entry = entry, is_deleted = queue.deletes or not pending[1]}
+  -- Such an entry cannot be acknowledged, so it has to be deleted, even in a stream that keeps entries.
+  local is_unfetched = not pending[1]
+  return {id = task_id, fields = fields, entry = entry, is_deleted = queue.deletes or is_unfetched}
 end
