@@ -12,35 +12,55 @@
 --#include "../includes/scores.lua"
 
 local retries = KEYS[1]
-local rank, tasks_left, longest_pause, one_text, other_text = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), ARGV[4], ARGV[5]
+local rank, tasks_left, longest_pause = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3])
+local one_text, other_text = ARGV[4], ARGV[5]
 
 local is_wanted = {}
 for i = 6, #ARGV do is_wanted[tonumber(ARGV[i])] = true end
 
--- A larger task is left to the ordinary offers, or every instance would keep reading it.
-local MOST_BYTES = REFUSED_BUDGET_BYTES
+local digests, rows = {}, {}
+
+-- Whether a member has one of the two texts. Searching it is much quicker than decoding it.
+local function may_be_refused(member)
+  -- A larger task is left to the ordinary offers, or every instance would keep reading it.
+  if #member > REFUSED_BUDGET_BYTES then return false end
+  return string.find(member, one_text, 1, true) or string.find(member, other_text, 1, true)
+end
+
+-- The first 32 bits of a message's SHA-1, as a number.
+local function digest_of(message)
+  local hex = string.sub(redis.sha1hex(message), 1, 8)
+  return tonumber(hex, 16)
+end
+
+-- Adds a task's digest to the reply, and the task itself if the caller wants it.
+local function keep(member)
+  local id, fields, why = parse_retry_member(member)
+  -- Every refusal is recorded in this field.
+  if not value_of(fields, 'counts') then return end
+
+  local digest = digest_of(value_of(fields, 'payload') or '')
+  table.insert(digests, digest)
+  if is_wanted[digest] then table.insert(rows, {digest, member, why, {id, fields}}) end
+end
 
 local latest = server_millis() + longest_pause + 1
-local digests, rows, count, bytes_left = {}, {}, 1, MOST_BYTES
+local read_count = 1
+local bytes_left = REFUSED_BUDGET_BYTES
 while tasks_left > 0 and bytes_left > 0 do
-  local found, bytes = redis.call('ZRANGE', retries, rank, rank + count - 1, 'WITHSCORES'), 0
+  local found = redis.call('ZRANGE', retries, rank, rank + read_count - 1, 'WITHSCORES')
+  local bytes = 0
   for i = 1, #found, 2 do
-    local member = found[i]
-    if read_score(found[i + 1]) > latest then return {0, digests, rows} end
+    local member, score = found[i], found[i + 1]
+    if read_score(score) > latest then return {0, digests, rows} end
     bytes = bytes + #member
-    -- Searching a member is much quicker than decoding it.
-    if #member <= MOST_BYTES and (string.find(member, one_text, 1, true) or string.find(member, other_text, 1, true)) then
-      local id, fields, why = parse_retry_member(member)
-      if value_of(fields, 'counts') then
-        local digest = tonumber(string.sub(redis.sha1hex(value_of(fields, 'payload') or ''), 1, 8), 16)
-        digests[#digests + 1] = digest
-        if is_wanted[digest] then rows[#rows + 1] = {digest, member, why, {id, fields}} end
-      end
-    end
+    if may_be_refused(member) then keep(member) end
   end
-  if #found < 2 * count then return {0, digests, rows} end
+  if #found < 2 * read_count then return {0, digests, rows} end
 
-  rank, tasks_left, bytes_left = rank + count, tasks_left - count, bytes_left - bytes
-  count = next_read_count(count, bytes)
+  rank = rank + read_count
+  tasks_left = tasks_left - read_count
+  bytes_left = bytes_left - bytes
+  read_count = next_read_count(read_count, bytes)
 end
 return {rank, digests, rows}

@@ -8,6 +8,7 @@
 --#include "../includes/append.lua"
 --#include "../includes/emptied.lua"
 --#include "../includes/fence.lua"
+--#include "../includes/lists.lua"
 --#include "../includes/reads.lua"
 --#include "../includes/retry_member.lua"
 --#include "moves.lua"
@@ -20,38 +21,60 @@ if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 check_access(retries, 'ZREM')
 local now = server_millis()
+local moves = open_moves(queue)
+
+-- The first `count` members that are due by a time in Unix ms. Further arguments are options of ZRANGE.
 local function due_by(time, count, ...)
   return call_or({}, 'ZRANGE', retries, '-inf', digits(time), 'BYSCORE', 'LIMIT', 0, count, ...)
 end
-local moves = open_moves(queue)
-local function add(task)
-  local id, fields = unpack_retry_member(task)
+
+-- Appends a member's task to the stream. Fails if the member is not one of ours, or if the server refuses it.
+local function append_task(member)
+  local id, fields = unpack_retry_member(member)
   assert(type(id) == 'string')
   moves.add(id, fields)
 end
-local function finish(result)
-  moves.update_indexes()
-  return result
-end
-local count, tasks_left, bytes_left = 1, BUDGET_TASKS, BUDGET_BYTES
-while tasks_left > 0 and bytes_left > 0 do
-  local tasks, bytes = due_by(now, math.min(count, tasks_left)), 0
-  if #tasks == 0 then
-    -- Tasks that are due later are not read: that takes long if they are large.
-    local due = due_by(now + ahead, 1, 'WITHSCORES')[2]
-    return finish(due and math.floor(due - now))
-  end
-  for i, task in ipairs(tasks) do
-    -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.
-    local added = pcall(add, task) or try_append(queue, next_id(queue), 'payload', task)
-    if type(added) == 'table' then
-      redis.call('ZREM', retries, '', unpack(tasks, 1, i - 1))
-      return finish(added)
+
+-- Moves these members to the stream. If the server refuses one, this stops and returns the error.
+local function move_all(members)
+  for i, member in ipairs(members) do
+    if not pcall(append_task, member) then
+      -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.
+      local added = try_append(queue, next_id(queue), 'payload', member)
+      if added.err then
+        -- The empty member keeps the command valid if none has moved.
+        redis.call('ZREM', retries, '', unpack(members, 1, i - 1))
+        return added
+      end
     end
-    bytes = bytes + #task
   end
-  redis.call('ZREM', retries, unpack(tasks))
-  tasks_left, bytes_left = tasks_left - #tasks, bytes_left - bytes
-  count = next_read_count(count, bytes)
+  redis.call('ZREM', retries, unpack(members))
 end
-return finish(0)
+
+-- Moves due tasks until none is left or a budget is spent. Returns the script's reply.
+local function move_due()
+  local read_count = 1
+  local tasks_left = BUDGET_TASKS
+  local bytes_left = BUDGET_BYTES
+  while tasks_left > 0 and bytes_left > 0 do
+    local members = due_by(now, math.min(read_count, tasks_left))
+    if #members == 0 then
+      -- Tasks that are due later are not read: that takes long if they are large.
+      local next_due = due_by(now + ahead, 1, 'WITHSCORES')[2]
+      return next_due and math.floor(next_due - now)
+    end
+
+    local refusal = move_all(members)
+    if refusal then return refusal end
+
+    local bytes = size_of(members)
+    tasks_left = tasks_left - #members
+    bytes_left = bytes_left - bytes
+    read_count = next_read_count(read_count, bytes)
+  end
+  return 0
+end
+
+local reply = move_due()
+moves.update_indexes()
+return reply

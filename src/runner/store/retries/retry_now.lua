@@ -10,29 +10,47 @@
 --#include "../includes/retry_member.lua"
 
 local retries, index = KEYS[1], KEYS[2]
-local name, channel, at, skipped = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4])
+local name, channel = ARGV[1], ARGV[2]
+local cursor_due, skipped = ARGV[3], tonumber(ARGV[4])
 
 check_access(retries, 'ZREM')
 local now = digits(server_millis())
--- Those that are due already come first.
-local rank = at == '' and redis.call('ZCOUNT', retries, '-inf', now)
-  or redis.call('ZCOUNT', retries, '-inf', '(' .. at) + skipped
-local count, left, has_more = 0, BUDGET_BYTES, true
-for _ = 1, BUDGET_ENTRIES do
-  local task, due = unpack(redis.call('ZRANGE', retries, rank, rank, 'WITHSCORES'))
-  has_more = task ~= nil
-  if not task or left < 0 then break end
-  if due ~= at then at, skipped = due, 0 end
-  local id, fields = parse_retry_member(task)
-  if name == '' or task_name(value_of(fields, 'payload') or '') == name then
-    redis.call('ZADD', retries, now, task)
-    redis.pcall('ZADD', index, 'XX', now, id)
-    count = count + 1
-  else
-    skipped = skipped + 1
-  end
-  rank, left = rank + 1, left - #task
+
+-- The rank at which this call starts. The first call starts after the tasks that are due already.
+local function first_rank()
+  if cursor_due == '' then return redis.call('ZCOUNT', retries, '-inf', now) end
+  return redis.call('ZCOUNT', retries, '-inf', '(' .. cursor_due) + skipped
 end
+
+-- Makes a task due if it has the wanted name. Returns whether it has.
+local function retry_if_wanted(member)
+  local id, fields = parse_retry_member(member)
+  local is_wanted = name == '' or task_name(value_of(fields, 'payload') or '') == name
+  if not is_wanted then return false end
+
+  redis.call('ZADD', retries, now, member)
+  redis.pcall('ZADD', index, 'XX', now, id)
+  return true
+end
+
+local rank = first_rank()
+local count = 0
+local bytes_left = BUDGET_BYTES
+local has_more = true
+for _ = 1, BUDGET_ENTRIES do
+  local member, due = unpack(redis.call('ZRANGE', retries, rank, rank, 'WITHSCORES'))
+  has_more = member ~= nil
+  if not member or bytes_left < 0 then break end
+
+  if due ~= cursor_due then
+    cursor_due = due
+    skipped = 0
+  end
+  if retry_if_wanted(member) then count = count + 1 else skipped = skipped + 1 end
+  rank = rank + 1
+  bytes_left = bytes_left - #member
+end
+
 -- If the user may not publish, the leader finds the tasks at its next look.
 if count > 0 then redis.pcall('PUBLISH', channel, 'retry') end
-return {count, has_more and {at, skipped}}
+return {count, has_more and {cursor_due, skipped}}

@@ -12,22 +12,32 @@ local retries, index = KEYS[1], KEYS[2]
 local task_id, channel, from = unpack(ARGV, 1, 3)
 
 local prefix = retry_member_prefix(task_id)
-local score, found = redis.call('ZSCORE', index, task_id), nil
+local indexed_score = redis.call('ZSCORE', index, task_id)
 local now = digits(server_millis())
-local function check(member)
+
+local found
+local function keep_if_wanted(member)
   if member and starts_with(member, prefix) then found = member end
 end
-if score then
-  local rank = seek(retries, score, prefix)
-  check(redis.call('ZRANGE', retries, rank, rank)[1])
+
+-- Whether the task can be at this score or later, although the index has not led to it. The index is wrong about tasks that an
+-- older release has stored or moved, and lacks those with a short backoff.
+local function may_follow(score)
+  if indexed_score then return true end
+  return redis.call('ZCOUNT', index, score, '+inf') ~= redis.call('ZCOUNT', retries, score, '+inf')
+end
+
+if indexed_score then
+  local rank = seek(retries, indexed_score, prefix)
+  keep_if_wanted(redis.call('ZRANGE', retries, rank, rank)[1])
 end
 if not found then
-  local cursor, reached = walk_set(retries, from, BUDGET_ENTRIES, check)
-  -- The index lacks tasks with a short backoff, and is wrong about those that an older release has stored or moved.
-  local may_follow = cursor
-    and (score or redis.call('ZCOUNT', index, reached, '+inf') ~= redis.call('ZCOUNT', retries, reached, '+inf'))
-  if not found then return may_follow and cursor or 0 end
+  local cursor, reached_score = walk_set(retries, from, BUDGET_ENTRIES, keep_if_wanted)
+  local can_continue = cursor and may_follow(reached_score)
+  if not found and can_continue then return cursor end
 end
+if not found then return 0 end
+
 check_access(retries, 'ZREM')
 redis.call('ZADD', retries, 'LT', now, found)
 redis.pcall('ZADD', index, 'XX', 'LT', now, task_id)

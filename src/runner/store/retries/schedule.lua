@@ -20,69 +20,116 @@
 --#include "../workflow/tags.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local lock_keys, channel, values = slice(KEYS, OWN), ARGV[6], slice(ARGV, 7)
+local lock_keys = slice(KEYS, OWN)
+local channel = ARGV[6]
+local values = slice(ARGV, 7)
 
-local endings, retries, retries_index = open_endings(queue, lock_keys), queue.retries, queue.retries_index
-local stream, group, deletes = queue.stream, queue.group, queue.deletes
+local VALUES_PER_ENTRY = 9
+local stream, group = queue.stream, queue.group
+local endings = open_endings(queue, lock_keys)
 -- Rounded up, since a task must not run early.
-local now, limits = math.ceil(server_micros() / 1000), used_limits(queue)
--- Entries that fail together are usually neighbours, so one call finds most of them.
-local known = {}
-for _, row in ipairs(redis.call('XPENDING', stream, group, values[1], '+', math.floor(#values / 9))) do known[row[1]] = row end
+local now = math.ceil(server_micros() / 1000)
+local limits = used_limits(queue)
 
-local failed, deleted, next_lock = {}, {}, 1
-for i = 1, #values, 9 do
-  local entry, consumer, deliveries, delay, member, copied, value, lasts, postpones = unpack(values, i, i + 8)
-  deliveries, delay, copied, postpones = tonumber(deliveries), tonumber(delay), tonumber(copied), postpones == '1'
-  local lock = value ~= '' and lock_keys[next_lock]
-  if lock then next_lock = next_lock + 1 end
-  local pending = known[entry] or redis.call('XPENDING', stream, group, entry, entry, 1)[1]
-  -- Otherwise an earlier call has done this, and its reply was lost; or the entry was taken over.
-  if pending and pending[2] == consumer and pending[4] == deliveries then
+-- Entries that fail together are usually neighbours, so one call finds most of their XPENDING rows.
+local pending_rows = {}
+for _, row in ipairs(redis.call('XPENDING', stream, group, values[1], '+', math.floor(#values / VALUES_PER_ENTRY))) do
+  pending_rows[row[1]] = row
+end
+
+-- The tasks to store, and the ids of the entries that were deleted from the stream.
+local failed, deleted = {}, {}
+
+-- Whether a consumer still has an entry. If not, it was taken over, or an earlier call has done this and its reply was lost.
+local function is_still_held(entry, consumer, deliveries)
+  local row = pending_rows[entry] or redis.call('XPENDING', stream, group, entry, entry, 1)[1]
+  return row and row[2] == consumer and row[4] == deliveries
+end
+
+-- Puts the first `count` values of an entry before the fields that the caller has sent, and packs the task's member again.
+-- Returns false if the entry was deleted.
+local function copy_fields(task, entry, count)
+  local stored = redis.call('XRANGE', stream, entry, entry)[1]
+  if not stored then return false end
+
+  local fields = {unpack(stored[2], 1, count)}
+  for _, text in ipairs(task.fields) do table.insert(fields, text) end
+  task.fields = fields
+  task.member = pack_retry_member(task.id, fields, task.why)
+  return true
+end
+
+local function end_task(task, entry, outcome)
+  endings.add({id = task.id, outcome = outcome, fields = task.fields, entry = entry, is_deleted = queue.deletes})
+end
+
+-- Adds a task to `failed`. Ends it instead if it was deleted or cancelled, or if a newer task of its coalescing key replaces it.
+local function plan_retry(task, entry, is_deleted, postpones)
+  -- The instance may not have heard of a cancellation in time.
+  local is_gone = is_deleted or (endings.has_cancelled() and endings.is_cancelled(task.id, tag_of(task.fields)))
+  local lane, record = coalescing_lane(limits, task.id)
+  if is_gone then return end_task(task, entry, 'cancelled') end
+
+  if lane then
+    task.coalesces = true
+    if postpones then lane.postponed_until = 1000 * (now + task.delay) end
+    if is_superseded(record, line_of_key(limits, lane)) then return end_task(task, entry, 'replaced') end
+  end
+  endings.leave_stream(task.id, entry, queue.deletes)
+  failed[#failed + 1] = task
+end
+
+-- Extends a lock, or takes it again if it has expired while the task ran. If it cannot be set, the task is kept all the same.
+local function keep_lock(lock)
+  local holder = redis.pcall('GET', lock.key)
+  if not holder or holder == lock.value then redis.pcall('SET', lock.key, lock.value, 'PX', lock.lasts) end
+end
+
+local next_lock = 1
+for i = 1, #values, VALUES_PER_ENTRY do
+  local entry, consumer, deliveries, delay, member, copied, lock_value, lock_lasts, postpones =
+    unpack(values, i, i + VALUES_PER_ENTRY - 1)
+  local lock
+  if lock_value ~= '' and lock_keys[next_lock] then
+    lock = {key = lock_keys[next_lock], value = lock_value, lasts = lock_lasts}
+    next_lock = next_lock + 1
+  end
+
+  if is_still_held(entry, consumer, tonumber(deliveries)) then
     local id, fields, why = unpack_retry_member(member)
-    local stored = copied > 0 and redis.call('XRANGE', stream, entry, entry)[1]
-    if stored then
-      local last = fields
-      fields = {unpack(stored[2], 1, copied)}
-      for _, text in ipairs(last) do fields[#fields + 1] = text end
-      member = pack_retry_member(id, fields, why)
-    elseif copied > 0 then
-      deleted[#deleted + 1], member = entry, nil
-    end
-    -- The instance may not have heard of a cancellation in time.
-    local is_gone = not member or endings.has_cancelled() and endings.is_cancelled(id, tag_of(fields))
-    local lane, record = coalescing_lane(limits, id)
-    if lane and postpones and not is_gone then lane.postponed_until = 1000 * (now + delay) end
-    if is_gone or lane and is_superseded(record, line_of_key(limits, lane)) then
-      endings.add({id = id, outcome = is_gone and 'cancelled' or 'replaced', fields = fields, entry = entry, is_deleted = deletes})
-    else
-      endings.leave_stream(id, entry, deletes)
-      failed[#failed + 1] = {id, fields, member, delay, lock and {lock, value, lasts}, lane or false}
-    end
+    local task = {id = id, fields = fields, why = why, member = member, delay = tonumber(delay), lock = lock}
+    local is_deleted = copied ~= '0' and not copy_fields(task, entry, tonumber(copied))
+    if is_deleted then table.insert(deleted, entry) end
+    plan_retry(task, entry, is_deleted, postpones == '1')
   end
 end
 endings.check()
-check_access(retries, 'ZADD')
+check_access(queue.retries, 'ZADD')
 
-local added, indexed, appended, scores = {}, {}, {}, {}
+-- Lists of pairs: scores and members for the retries, scores and ids for their index, and task ids and their new entries.
+local added, indexed, appended = {}, {}, {}
+local score_by_delay = {}
 for _, task in ipairs(failed) do
-  local id, fields, member, delay, lock, coalesces = unpack(task)
-  local entry = delay == 0 and try_append(queue, next_id(queue), unpack(fields))
-  if type(entry) == 'string' then
-    push_pair(appended, id, entry)
+  local id, delay = task.id, task.delay
+  local reply = delay == 0 and try_append(queue, next_id(queue), unpack(task.fields))
+  local new_entry
+  if type(reply) == 'string' then
+    new_entry = reply
+    push_pair(appended, id, new_entry)
   else
-    entry, scores[delay] = nil, scores[delay] or digits(now + delay)
-    push_pair(added, scores[delay], member)
-    if coalesces or delay >= SHORT_DELAY then push_pair(indexed, scores[delay], id) end
+    local score = score_by_delay[delay] or digits(now + delay)
+    score_by_delay[delay] = score
+    push_pair(added, score, task.member)
+    if task.coalesces or delay >= SHORT_DELAY then push_pair(indexed, score, id) end
   end
-  if limits then limits.task_failed(id, now + delay, entry) end
-  -- The lock may have expired while the task ran. If it cannot be set, the task is kept all the same.
-  if lock and (redis.pcall('GET', lock[1]) or lock[2]) == lock[2] then redis.pcall('SET', lock[1], lock[2], 'PX', lock[3]) end
+  if limits then limits.task_failed(id, now + delay, new_entry) end
+  if task.lock then keep_lock(task.lock) end
 end
-call_in_parts('ZADD', retries, added)
+call_in_parts('ZADD', queue.retries, added)
 endings.commit()
-if indexed[1] then redis.pcall('ZADD', retries_index, unpack(indexed)) end
-if appended[1] and is_longer(stream, LONG_STREAM) then index_entries(queue.index, stream, appended) end
+
+if #indexed > 0 then redis.pcall('ZADD', queue.retries_index, unpack(indexed)) end
+if #appended > 0 and is_longer(stream, LONG_STREAM) then index_entries(queue.index, stream, appended) end
 -- If the user may not publish, the leader finds the tasks at its next look.
-if added[1] and channel ~= '' then redis.pcall('PUBLISH', channel, 'retry') end
+if #added > 0 and channel ~= '' then redis.pcall('PUBLISH', channel, 'retry') end
 return deleted

@@ -19,27 +19,48 @@ local group, consumer, members = ARGV[2], ARGV[3], slice(ARGV, 4)
 local function refund_pause(fields, unused_ms)
   local counts, at = value_of(fields, 'counts')
   if not counts then return end
-  fields[at] = string.gsub(counts, '("unreadable_ms":)(%d+)', function(name, ms) return name .. digits(math.max(ms - unused_ms, 1)) end)
+  fields[at] = string.gsub(counts, '("unreadable_ms":)(%d+)', function(label, waited_ms)
+    return label .. digits(math.max(waited_ms - unused_ms, 1))
+  end)
 end
 
 check_access(retries, 'ZREM')
 check_reading(stream)
 -- No entry has such an id, so this only checks the permission and the group.
 redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '9999999999999999999-0')
-local now, fetched, moves, bytes_left = server_millis(), {}, open_moves(queue, true), BUDGET_BYTES
+
+local now = server_millis()
+local moves = open_moves(queue, true)
+local fetched = {}
+local bytes_left = BUDGET_BYTES
+
+-- Moves a failing task to the stream before it is `due`.
+local function move_early(member, due)
+  local id, fields = parse_retry_member(member)
+  refund_pause(fields, math.max(due - now, 0))
+  moves.add(id, fields)
+  redis.call('ZREM', retries, member)
+end
+
+-- Gives the stream's next entry to the consumer, and lists it in `fetched`. Returns its size in bytes.
+local function fetch_one()
+  local streams = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '>')
+  if not streams then return 0 end
+  local _, entries = unpack(streams[1])
+  if #entries == 0 then return 0 end
+
+  local id, fields = unpack(entries[1])
+  table.insert(fetched, id)
+  return size_of(fields)
+end
+
 keep_taken(fetched, function()
   for _, member in ipairs(members) do
     local due = call_or(false, 'ZSCORE', retries, member)
     if due then
-      local id, fields = parse_retry_member(member)
-      refund_pause(fields, math.max(due - now, 0))
-      moves.add(id, fields)
-      redis.call('ZREM', retries, member)
-
-      local found = redis.call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', 1, 'STREAMS', stream, '>')
-      local entry = found and found[1][2][1]
-      fetched[#fetched + 1] = entry and entry[1] or nil
-      bytes_left = bytes_left - #member - size_of(entry and entry[2] or {})
+      move_early(member, due)
+      local fetched_bytes = fetch_one()
+      bytes_left = bytes_left - #member - fetched_bytes
       if bytes_left <= 0 then break end
     end
   end
