@@ -17,38 +17,71 @@
 
 local queue = new_queue(KEYS, ARGV)
 local dead, dead_index = KEYS[OWN], KEYS[OWN + 1]
-local dead_keys, lock_keys = open_dead_keys(KEYS[OWN + 2]), slice(KEYS, OWN + 3)
+local dead_keys = open_dead_keys(KEYS[OWN + 2])
+local lock_keys = slice(KEYS, OWN + 3)
 local values = slice(ARGV, 6)
 
-local endings, outcomes, given_up, is_ended = open_endings(queue, lock_keys, dead_keys), {}, {}, {}
+local VALUES_PER_ENTRY = 6
+local endings = open_endings(queue, lock_keys, dead_keys)
+-- By entry id, since a call can list an entry twice.
+local is_ended = {}
 
--- Returns the entry's outcome, and its task if that needs a letter.
-local function end_entry(entry_id, deliveries, consumer, why, added_attempts, known_tag)
+-- Whether this consumer still has an entry, and nobody has got it in between.
+local function is_still_held(entry_id, consumer, deliveries)
   local pending = redis.call('XPENDING', queue.stream, queue.group, entry_id, entry_id, 1, consumer)[1]
-  if not pending or pending[4] ~= tonumber(deliveries) or is_ended[entry_id] then return false end
+  return pending and pending[4] == deliveries
+end
+
+-- Takes `retry` and `counts` off the end of an entry's fields. Returns the task's id, and its attempts before this entry.
+local function take_history(entry_id, fields)
+  local task_id, attempts = read_retry_field(fields)
+  if not task_id then return entry_id, 0 end
+
+  remove_retry_field(fields)
+  if fields[#fields - 1] == 'counts' then
+    table.remove(fields)
+    table.remove(fields)
+  end
+  return task_id, tonumber(attempts)
+end
+
+-- Ends an entry's task. Returns the entry's reply so far ('deleted' or false), and the task if it needs a dead letter.
+local function end_entry(entry_id, deliveries, consumer, why, added_attempts, tag)
+  if not is_still_held(entry_id, consumer, tonumber(deliveries)) or is_ended[entry_id] then return false end
   local entry = redis.call('XRANGE', queue.stream, entry_id, entry_id)[1]
   if not entry then return 'deleted' end
 
-  local fields, id, attempts = entry[2], entry_id, tonumber(added_attempts)
-  -- A task that was tried again has its first id here, and how many attempts it has had before this entry.
-  local first_id, earlier = read_retry_field(fields)
-  if first_id then
-    id, attempts = first_id, attempts + earlier
-    remove_retry_field(fields)
-    if fields[#fields - 1] == 'counts' then fields[#fields], fields[#fields - 1] = nil, nil end
-  end
+  local fields = entry[2]
+  local id, earlier_attempts = take_history(entry_id, fields)
+  if tag == '' then tag = tag_of(fields) end
+  local task = {
+    id = id, outcome = 'dead', detail = why, fields = fields, tag = tag,
+    run = earlier_attempts + tonumber(added_attempts), entry = entry_id, is_deleted = queue.deletes,
+  }
+  if endings.is_cancelled(id, tag) then task.outcome = 'cancelled' end
 
-  local tag = known_tag ~= '' and known_tag or tag_of(fields)
-  local task = {id = id, outcome = endings.is_cancelled(id, tag) and 'cancelled' or 'dead', detail = why, fields = fields,
-    tag = tag, run = attempts, entry = entry_id, is_deleted = queue.deletes}
   endings.add(task)
   is_ended[entry_id] = true
-  return false, task.outcome == 'dead' and task
+  if task.outcome == 'cancelled' then return false end
+  return false, task
 end
 
-for i = 1, #values, 6 do
+-- Adds a task's dead letter, and returns the letter's id.
+local function write_letter(task)
+  local fields = task.fields
+  leave_batch(fields)
+  -- Ours come last, and so replace fields of the same name.
+  push_pair(fields, 'id', task.id)
+  push_pair(fields, 'attempts', digits(task.run))
+  push_pair(fields, 'group', queue.group)
+  push_pair(fields, 'error', task.detail)
+  return add_letter(dead, fields)
+end
+
+local outcomes, given_up = {}, {}
+for i = 1, #values, VALUES_PER_ENTRY do
   local at = #outcomes + 1
-  outcomes[at], given_up[at] = end_entry(unpack(values, i, i + 5))
+  outcomes[at], given_up[at] = end_entry(unpack(values, i, i + VALUES_PER_ENTRY - 1))
 end
 if not next(is_ended) then return outcomes end
 endings.check()
@@ -57,14 +90,9 @@ local indexed = {}
 for at = 1, #outcomes do
   local task = given_up[at]
   if task then
-    local fields = task.fields
-    leave_batch(fields)
-    -- Ours come last, and so replace fields of the same name.
-    for _, value in ipairs({'id', task.id, 'attempts', digits(task.run), 'group', queue.group, 'error', task.detail}) do
-      fields[#fields + 1] = value
-    end
-    local letter = add_letter(dead, fields)
-    outcomes[at], dead_keys.letters[task.entry] = letter, letter
+    local letter = write_letter(task)
+    outcomes[at] = letter
+    dead_keys.letters[task.entry] = letter
     push_pair(indexed, task.id, letter)
   end
 end

@@ -14,29 +14,39 @@
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local dead, index = KEYS[3], KEYS[4]
-local kept_for, most_kept, spares, skip_to, counted_to = tonumber(ARGV[4]), tonumber(ARGV[5]), ARGV[6] == '1', ARGV[7], ARGV[8]
-local spared = tonumber(ARGV[9])
+local kept_for, most_kept, spares = tonumber(ARGV[4]), tonumber(ARGV[5]), ARGV[6] == '1'
+local skip_to, counted_to, spared = ARGV[7], ARGV[8], tonumber(ARGV[9])
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
--- Later formats have the field `group` before `error`, or `format` for a delayed task.
+local LONGEST_NAME = 100
+
+-- Whether a letter is spared because it has format 1. Such a letter ends with the fields `attempts` and `error`, or is that of a
+-- delayed task. Later formats have `group` before `error`, or `format` after `delayed`.
 local function is_spared(fields)
-  if not spares or fields[#fields - 1] ~= 'error' then return false end
-  local before = fields[#fields - 3]
-  return before == 'attempts' or (fields[1] == 'delayed' and fields[3] ~= 'format' and before ~= 'group')
+  local last_name = fields[#fields - 1]
+  if not spares or last_name ~= 'error' then return false end
+
+  local name_before_error = fields[#fields - 3]
+  if name_before_error == 'attempts' then return true end
+  if name_before_error == 'group' then return false end
+  local first_name, second_name = fields[1], fields[3]
+  return first_name == 'delayed' and second_name ~= 'format'
 end
 
--- Visits at most 500 letters or 1 MB, up to the id that `last` returns. Returns whether the batch was full.
-local function scan(after, last, visit)
-  local left = BUDGET_BYTES
+-- Visits one batch of the letters after an id. It asks `upper_bound` before each. Returns whether the batch was full.
+local function scan(after, upper_bound, visit)
+  local bytes_left = BUDGET_BYTES
   for _ = 1, BUDGET_TASKS do
     -- One by one, since a whole range could be too large.
-    local entry = redis.call('XRANGE', dead, '(' .. after, last(), 'COUNT', 1)[1]
+    local entry = redis.call('XRANGE', dead, '(' .. after, upper_bound(), 'COUNT', 1)[1]
     if not entry then return false end
-    after = entry[1]
-    visit(after, entry[2])
-    left = left - size_of(entry[2])
-    if left <= 0 then break end
+    local id, fields = entry[1], entry[2]
+    visit(id, fields)
+
+    after = id
+    bytes_left = bytes_left - size_of(fields)
+    if bytes_left <= 0 then break end
   end
   return true
 end
@@ -50,19 +60,36 @@ if spares and excess > spared then
   if has_more then return {1, {}, skip_to, counted_to, spared} end
 end
 
-local too_old = digits(math.max(math.floor(server_millis() / 1000) * 1000 - kept_for, 0))
-local ids, tasks, indexed = {}, {}, {}
-local has_more = scan(skip_to, function() return #ids < excess - spared and '+' or too_old end, function(id, fields)
+local this_second = math.floor(server_millis() / 1000) * 1000
+local too_old = digits(math.max(this_second - kept_for, 0))
+local letters = dead_letters(dead)
+-- For each letter to delete: its id, its task's name and its member of the index.
+local ids, names, indexed = {}, {}, {}
+
+-- The id up to which letters are deleted: any while there are too many, and then only the old ones.
+local function deletion_bound()
+  local has_too_many = #ids < excess - spared
+  if has_too_many then return '+' end
+  return too_old
+end
+
+-- Lists a letter for deletion, unless it is spared.
+local function plan_deletion(id, fields)
   if is_spared(fields) then
     skip_to = id
     return
   end
-  local name = task_name(value_of(fields, 'payload') or value_of(fields, 'delayed') or '')
-  indexed[#indexed + 1] = index_member(dead_letters(dead).task(id, fields), id)
-  ids[#ids + 1], tasks[#tasks + 1] = id, string.sub(name, 1, 100)
-end)
+
+  local json = value_of(fields, 'payload') or value_of(fields, 'delayed') or ''
+  local task_id = letters.task(id, fields)
+  table.insert(ids, id)
+  table.insert(names, string.sub(task_name(json), 1, LONGEST_NAME))
+  table.insert(indexed, index_member(task_id, id))
+end
+
+local has_more = scan(skip_to, deletion_bound, plan_deletion)
 if #ids > 0 then
   redis.call('XDEL', dead, unpack(ids))
   redis.pcall('ZREM', index, unpack(indexed))
 end
-return {has_more and 1 or 0, tasks, skip_to, counted_to, spared}
+return {has_more and 1 or 0, names, skip_to, counted_to, spared}

@@ -4,6 +4,7 @@
 -- Returns the next cursor (nil at the end), and the number of letters.
 --#include "../includes/access.lua"
 --#include "../includes/index_member.lua"
+--#include "../includes/lists.lua"
 --#include "../includes/streams.lua"
 
 local dead, index = dead_letters(KEYS[1], ARGV[1]), KEYS[2]
@@ -11,12 +12,17 @@ local cursor, keeps = ARGV[2], ARGV[3] == '1'
 
 check_access(index, 'ZREM')
 -- The cursor starts with the newest id at the first step, so that new letters do not prolong the purge.
-local to, from = string.match(cursor == '' and newest_id(dead.key) .. ' -' or cursor, '^(%S+) (.*)$')
+if cursor == '' then cursor = newest_id(dead.key) .. ' -' end
+local to, from = string.match(cursor, '^(%S+) (.*)$')
+
 local ids, indexed = {}, {}
 local last, has_more = walk_stream('XRANGE', dead.key, from, to, BUDGET_ENTRIES, function(id, fields)
   local task_id, is_ours, has_no_group = dead.task(id, fields)
-  if is_ours and not (keeps and has_no_group) then ids[#ids + 1], indexed[#indexed + 1] = id, index_member(task_id, id) end
+  if not is_ours or (keeps and has_no_group) then return end
+  table.insert(ids, id)
+  table.insert(indexed, index_member(task_id, id))
 end)
+
 call_in_parts('XDEL', dead.key, ids)
 call_in_parts('ZREM', index, indexed)
 drop_passed_mark(dead, index)

@@ -10,54 +10,83 @@
 
 local dead = KEYS[1]
 local command, first, last, most, longest = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]), tonumber(ARGV[5])
-local name_fields = ARGV[6] == '1' and {payload = 'task_name', delayed = 'task'} or {}
-local counted_group = ARGV[7]
+local omits_payloads, counted_group = ARGV[6] == '1', ARGV[7]
 local known_names = {}
 for i = 8, #ARGV do known_names[ARGV[i]] = true end
 
-local function shortened(fields)
+local LARGE_MESSAGE_BYTES = 1000
+local ERROR_END_BYTES = 500
+-- For each of a letter's fields that can hold a task's JSON, where that JSON has the task's name.
+local NAME_FIELDS = {payload = 'task_name', delayed = 'task'}
+
+-- Cuts a letter's long values, after leaving out a large payload if the caller has asked for that.
+local function shorten(fields)
   for i = 1, #fields do
-    local name_field = #fields[i] > 1000 and name_fields[fields[i - 1]]
-    if name_field then fields[i] = without_payload(fields[i], name_field) end
+    if omits_payloads and #fields[i] > LARGE_MESSAGE_BYTES then
+      local field_name = fields[i - 1]
+      local name_in_json = NAME_FIELDS[field_name]
+      if name_in_json then fields[i] = without_payload(fields[i], name_in_json) end
+    end
     if #fields[i] > longest then fields[i] = string.sub(fields[i], 1, longest) end
   end
-  return fields
 end
 
--- A letter's name and group, if the name is known. Decoding a message costs more than sending it, so this recognizes only the
--- usual layout. A migrated letter is always sent, since it is older than its id.
+-- A letter's task name and group, if the name is known. Decoding a message costs more than sending it, so this recognizes only
+-- the usual order of fields: `payload` first; and last `migrated` (if any), `id`, `attempts`, `group` and `error`.
 local function known_name_and_group(fields)
-  if fields[1] ~= 'payload' or fields[#fields - 3] ~= 'group' or fields[#fields - 9] == 'migrated' then return nil end
-  local message, group = fields[2], fields[#fields - 2]
+  local has_usual_order = fields[1] == 'payload' and fields[#fields - 3] == 'group'
+  -- A migrated letter is always sent, since it is older than its id.
+  local is_migrated = fields[#fields - 9] == 'migrated'
+  if not has_usual_order or is_migrated then return nil end
+
+  local message = fields[2]
   local name = peek_task_name(message)
-  return known_names[name] and name, group
+  if not known_names[name] then return nil end
+  local group = fields[#fields - 2]
+  return name, group
 end
 
--- Errors are told apart by their two ends.
+-- A letter's error, which is its last value. A long one loses its middle, since errors are told apart by their two ends.
 local function short_error(fields)
   local text = fields[#fields]
-  return #text > 1000 and string.sub(text, 1, 500) .. string.sub(text, -500) or text
+  if #text <= 2 * ERROR_END_BYTES then return text end
+  return string.sub(text, 1, ERROR_END_BYTES) .. string.sub(text, -ERROR_END_BYTES)
 end
 
-local ids, letters, last_ids = {}, {}, {}
+-- The ids of all letters in order, and by id the fields of those to send.
+local ids, letters = {}, {}
+-- By known name and group, the id of the last letter so far.
+local last_ids = {}
 local omitted = {}
-local _, has_more = walk_stream(command, dead, first, last, most, function(id, fields)
-  ids[#ids + 1], letters[id] = id, fields
-  if not next(known_names) then return end
+
+-- If this letter has a known name, omits the previous one with the same name and group.
+local function omit_previous(id, fields)
   local name, group = known_name_and_group(fields)
   if not name then return end
 
-  local known = name .. '"' .. group
-  local previous = last_ids[known]
-  if previous then
-    if group == counted_group then table.insert(omitted, {name, short_error(letters[previous])}) end
-    letters[previous] = nil
-  end
-  last_ids[known] = id
+  -- Such a name has no quote.
+  local name_and_group = name .. '"' .. group
+  local previous = last_ids[name_and_group]
+  last_ids[name_and_group] = id
+  if not previous then return end
+
+  if group == counted_group then table.insert(omitted, {name, short_error(letters[previous])}) end
+  letters[previous] = nil
+end
+
+local has_known_names = next(known_names) ~= nil
+local _, has_more = walk_stream(command, dead, first, last, most, function(id, fields)
+  ids[#ids + 1] = id
+  letters[id] = fields
+  if has_known_names then omit_previous(id, fields) end
 end)
 
 local found = {}
 for _, id in ipairs(ids) do
-  if letters[id] then found[#found + 1] = {id, shortened(letters[id])} end
+  local fields = letters[id]
+  if fields then
+    shorten(fields)
+    found[#found + 1] = {id, fields}
+  end
 end
 return {redis.call('XLEN', dead), has_more and 1 or 0, found, omitted}

@@ -22,7 +22,7 @@ local queue = {stream = stream, seed = ARGV[1]}
 local lock_keys, skips_superseded, values = slice(KEYS, 8), ARGV[2] == '1', slice(ARGV, 3)
 
 check_access(dead, 'XDEL')
-local has_keys = redis.pcall('ZRANGE', dead_keys, 0, 0)[1]
+local has_dead_keys = redis.pcall('ZRANGE', dead_keys, 0, 0)[1]
 
 -- Makes the message among these fields name another lock. Returns whether that was possible.
 local function rename_lock(fields, lock)
@@ -31,48 +31,96 @@ local function rename_lock(fields, lock)
   return fields[at] ~= nil
 end
 
-local unindexed, moved = {}, {}
-local function requeue(id, task_id, own, retry, lock_at, value, lasts, named)
-  local entry = redis.call('XRANGE', dead, id, id)[1]
-  if not entry then return 'gone' end
-  if has_keys and skips_superseded and is_superseded_letter(dead_keys, id) then return 'superseded' end
-  local fields = entry[2]
-  local added
-  if own == 0 then
-    -- It is due at once.
-    added = redis.pcall('ZADD', retry == own_delayed and own_delayed or shared_delayed, 0, fields[2])
-  else
-    local lock = lock_at and choose_lock(lock_keys[lock_at], lock_keys[lock_at + 1], value)
-    if lock_at then
-      if not lock or (lock ~= named and not rename_lock(fields, lock)) then return 'duplicate' end
-      local taken = redis.pcall('SET', lock, value, 'PX', lasts)
-      if taken.err then return taken end
-    end
-    -- Other scripts expect `retry` last.
-    local kept = {}
-    for i = 1, own, 2 do
-      if fields[i] ~= 'retry' then push_pair(kept, fields[i], fields[i + 1]) end
-    end
-    add_retry_field(kept, retry)
-    added = try_append(queue, next_id(queue), unpack(kept))
-    if lock and type(added) == 'table' then redis.call('DEL', lock) end
+-- Takes the lock of the task with these fields, and returns its key. Otherwise returns nil, and 'duplicate' or the server's error.
+local function take_lock(lock, fields)
+  local key = choose_lock(lock.shared_key, lock.scoped_key, lock.value)
+  if not key then return nil, 'duplicate' end
+  local message_names_key = key == lock.named_key or rename_lock(fields, key)
+  if not message_names_key then return nil, 'duplicate' end
+
+  local reply = redis.pcall('SET', key, lock.value, 'PX', lock.lasts)
+  if reply.err then return nil, reply end
+  return key
+end
+
+-- The fields for a letter's new entry: those that its task had in the queue, with a new `retry`.
+local function new_fields(letter, fields)
+  local kept = {}
+  for i = 1, letter.own_values, 2 do
+    if fields[i] ~= 'retry' then push_pair(kept, fields[i], fields[i + 1]) end
   end
-  if type(added) == 'table' then return added end
-  redis.call('XDEL', dead, id)
-  -- If this fails, the leader sweeps it up.
-  if has_keys then pcall(forget_letter, dead_keys, id) end
-  unindexed[#unindexed + 1] = index_member(task_id, id)
-  if own > 0 then moved[#moved + 1], moved[#moved + 2] = task_id, added end
+  add_retry_field(kept, letter.retry)
+  return kept
+end
+
+-- The members to remove from the dead letters' index, and the task ids and entry ids to add to the stream's.
+local unindexed, moved = {}, {}
+
+-- Appends a letter's task to the stream, with its lock. Returns 'requeued', 'duplicate' or the server's error.
+local function return_to_stream(letter, fields)
+  local lock_key, refusal
+  if letter.lock then lock_key, refusal = take_lock(letter.lock, fields) end
+  if refusal then return refusal end
+
+  local added = try_append(queue, next_id(queue), unpack(new_fields(letter, fields)))
+  if added.err then
+    if lock_key then redis.call('DEL', lock_key) end
+    return added
+  end
+  push_pair(moved, letter.task_id, added)
   return 'requeued'
 end
 
-local outcomes, next_lock = {}, 1
-for i = 1, #values, 7 do
-  local id, task_id, own, retry, value, lasts, named = unpack(values, i, i + 6)
-  local lock_at = nil
-  if value ~= '' then lock_at, next_lock = next_lock, next_lock + 2 end
-  outcomes[#outcomes + 1] = requeue(id, task_id, tonumber(own), retry, lock_at, value, lasts, named)
+-- Puts a delayed task back into its set, where it is due at once. Returns 'requeued' or the server's error.
+local function return_to_delayed(letter, fields)
+  local set = shared_delayed
+  if letter.delayed_set == own_delayed then set = own_delayed end
+
+  local member = fields[2]
+  local reply = redis.pcall('ZADD', set, 0, member)
+  if type(reply) == 'table' then return reply end
+  return 'requeued'
 end
+
+-- Returns a letter's task to where it came from, and then deletes the letter. Returns its outcome for the script's reply.
+local function requeue(letter)
+  local entry = redis.call('XRANGE', dead, letter.id, letter.id)[1]
+  if not entry then return 'gone' end
+  if has_dead_keys and skips_superseded and is_superseded_letter(dead_keys, letter.id) then return 'superseded' end
+
+  local fields = entry[2]
+  local outcome
+  if letter.delayed_set then
+    outcome = return_to_delayed(letter, fields)
+  else
+    outcome = return_to_stream(letter, fields)
+  end
+  if outcome ~= 'requeued' then return outcome end
+
+  redis.call('XDEL', dead, letter.id)
+  -- If this fails, the leader sweeps it up.
+  if has_dead_keys then pcall(forget_letter, dead_keys, letter.id) end
+  table.insert(unindexed, index_member(letter.task_id, letter.id))
+  return 'requeued'
+end
+
+local VALUES_PER_LETTER = 7
+local outcomes = {}
+local next_lock = 1
+for i = 1, #values, VALUES_PER_LETTER do
+  local id, task_id, own_values, retry_or_set, lock_value, lock_lasts, named_key = unpack(values, i, i + VALUES_PER_LETTER - 1)
+  local letter = {id = id, task_id = task_id, own_values = tonumber(own_values)}
+  if letter.own_values == 0 then letter.delayed_set = retry_or_set else letter.retry = retry_or_set end
+  if lock_value ~= '' then
+    letter.lock = {
+      shared_key = lock_keys[next_lock], scoped_key = lock_keys[next_lock + 1], named_key = named_key,
+      value = lock_value, lasts = lock_lasts,
+    }
+    next_lock = next_lock + 2
+  end
+  table.insert(outcomes, requeue(letter))
+end
+
 if #unindexed > 0 then redis.pcall('ZREM', dead_index, unpack(unindexed)) end
 index_entries(stream_index, stream, moved)
 return outcomes
