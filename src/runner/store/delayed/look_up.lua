@@ -11,7 +11,8 @@ local set, count = KEYS[1], math.floor(#ARGV / 2)
 -- The documented ACL for cancelling does not have ZCOUNT.
 if redis.acl_check_cmd and not redis.acl_check_cmd('ZCOUNT', set, '0', '0') then return {count, {}} end
 
-local found, bytes_left = {}, LOOK_UP_BUDGET_BYTES
+local found = {}
+local bytes_left = LOOK_UP_BUDGET_BYTES
 for i = 1, #ARGV, 2 do
   local id, score = ARGV[i], ARGV[i + 1]
   local prefix = delayed_prefix(id)

@@ -26,49 +26,80 @@ local lock_keys, values = slice(KEYS, 6), slice(ARGV, 5)
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
-for _, key in ipairs({delayed, stream}) do
-  local found, expected = redis.call('TYPE', key).ok, key == delayed and 'zset' or 'stream'
-  if found ~= 'none' and found ~= expected then
-    return redis.error_reply('WRONGTYPE the key ' .. key .. ' is a ' .. found .. ' and must be a ' .. expected)
-  end
+-- An error reply if a key exists with another type.
+local function type_error(key, expected)
+  local found = redis.call('TYPE', key).ok
+  if found == 'none' or found == expected then return nil end
+  return redis.error_reply('WRONGTYPE the key ' .. key .. ' is a ' .. found .. ' and must be a ' .. expected)
 end
+
+local wrong_type = type_error(delayed, 'zset') or type_error(stream, 'stream')
+if wrong_type then return wrong_type end
 check_access(delayed, 'ZREM')
 
-local function add(kind, member, message, retry, headers)
-  if kind == 'dead' then return try_add_delayed_letter(stream, member, message) end
-  if headers == '' then return try_append(queue, next_id(queue), 'payload', message, 'retry', retry) end
-  return try_append(queue, next_id(queue), 'payload', message, 'headers', headers, 'retry', retry)
+local VALUES_PER_MOVE = 7
+local now_seconds = server_micros() / 1000000
+-- Task ids and the ids of their new entries, in turn.
+local moved = {}
+
+-- Whether a delayed task is still there, and due.
+local function is_due(member)
+  local score = call_or(false, 'ZSCORE', delayed, member)
+  return score and read_score(score) <= now_seconds
 end
 
-local outcomes, moved, next_lock, now = {}, {}, 1, server_micros()
-for i = 1, #values, 7 do
-  local kind, member, message, retry, value, lasts, headers = unpack(values, i, i + 6)
-  local lock, is_own = nil, false
-  if value ~= '' then
-    lock, is_own = choose_lock(lock_keys[next_lock], lock_keys[next_lock + 1], value)
-    if lock == lock_keys[next_lock + 1] then message = with_lock(message, lock) end
-    next_lock = next_lock + 2
+-- Adds a task's entry or dead letter. Returns 'moved', or the server's error.
+local function add(task)
+  local added
+  if task.kind == 'dead' then
+    added = try_add_delayed_letter(stream, task.member, task.message)
+  elseif task.headers == '' then
+    added = try_append(queue, next_id(queue), 'payload', task.message, 'retry', task.retry)
+  else
+    added = try_append(queue, next_id(queue), 'payload', task.message, 'headers', task.headers, 'retry', task.retry)
   end
+  if added.err then return added end
+
+  local task_id = task.kind ~= 'dead' and id_in_retry_field(task.retry)
+  if task_id then push_pair(moved, task_id, added) end
+  return 'moved'
+end
+
+-- Adds a unique task if it is due, and takes its lock under one of the two keys. Returns its outcome for the script's reply.
+local function add_unique(task, shared_key, scoped_key, value, lasts)
+  local key, is_already_set = choose_lock(shared_key, scoped_key, value)
+  if not is_due(task.member) then return 'gone' end
+  if not key or is_already_set then return 'duplicate' end
+
+  -- Sets nothing, since there is no such lock. It only shows whether the server would refuse it.
+  local trial = redis.pcall('SET', key, value, 'XX', 'PX', lasts)
+  if type(trial) == 'table' then return trial end
+
+  if key == scoped_key then task.message = with_lock(task.message, key) end
+  local outcome = add(task)
+  if outcome == 'moved' then redis.call('SET', key, value, 'NX', 'PX', lasts) end
+  return outcome
+end
+
+local outcomes = {}
+local next_lock = 1
+-- One table for all, which is faster.
+local task = {}
+for i = 1, #values, VALUES_PER_MOVE do
+  local lock_value, lock_lasts
+  task.kind, task.member, task.message, task.retry, lock_value, lock_lasts, task.headers =
+    unpack(values, i, i + VALUES_PER_MOVE - 1)
+
   local outcome = 'gone'
-  local score = call_or(false, 'ZSCORE', delayed, member)
-  if score and read_score(score) <= now / 1000000 then
-    if value ~= '' and (is_own or not lock) then
-      outcome = 'duplicate'
-    else
-      -- Sets nothing, since there is no such lock. It only shows whether the server would refuse it.
-      local added = lock and redis.pcall('SET', lock, value, 'XX', 'PX', lasts)
-      if type(added) ~= 'table' then added = add(kind, member, message, retry, headers) end
-      if type(added) == 'table' then
-        outcome = added
-      else
-        outcome = 'moved'
-        local id = kind ~= 'dead' and id_in_retry_field(retry)
-        if id then moved[#moved + 1], moved[#moved + 2] = id, added end
-        if lock then redis.call('SET', lock, value, 'NX', 'PX', lasts) end
-      end
-    end
-    if outcome == 'moved' or outcome == 'duplicate' and kind ~= 'awaited' then redis.call('ZREM', delayed, member) end
+  if lock_value ~= '' then
+    outcome = add_unique(task, lock_keys[next_lock], lock_keys[next_lock + 1], lock_value, lock_lasts)
+    next_lock = next_lock + 2
+  elseif is_due(task.member) then
+    outcome = add(task)
   end
+
+  local is_dropped = outcome == 'duplicate' and task.kind ~= 'awaited'
+  if outcome == 'moved' or is_dropped then redis.call('ZREM', delayed, task.member) end
   outcomes[#outcomes + 1] = outcome
 end
 index_entries(index, stream, moved)

@@ -15,13 +15,17 @@ local values = slice(ARGV, 5)
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
-local ids, moved, at = {}, {}, 1
-while values[at] do
-  local last = at + tonumber(values[at])
-  local entry_id, task_id = try_append(queue, next_id(queue), unpack(values, at + 1, last)), id_in_retry_field(values[last])
+local ids, moved = {}, {}
+local count_at = 1
+while values[count_at] do
+  local last = count_at + tonumber(values[count_at])
+  local entry_id = try_append(queue, next_id(queue), unpack(values, count_at + 1, last))
   if entry_id.err then return entry_id end
-  if task_id then moved[#moved + 1], moved[#moved + 2] = task_id, entry_id end
-  ids[#ids + 1], at = entry_id, last + 1
+  ids[#ids + 1] = entry_id
+
+  local task_id = id_in_retry_field(values[last])
+  if task_id then push_pair(moved, task_id, entry_id) end
+  count_at = last + 1
 end
 index_entries(index, stream, moved)
 return ids

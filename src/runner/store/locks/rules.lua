@@ -1,30 +1,43 @@
 -- The rules for taking a unique lock. `QueueKeys::lock_keys` explains its two keys.
 --#include "../includes/messages.lua"
 
--- The value of a lock, or false. A key of another type counts as held. Other errors recur when the lock is set.
+-- The value of a lock, if it is held. A key of another type counts as held, with an empty value. After any other error the lock
+-- counts as free, since that error recurs when it is set.
 local function lock_holder(key)
   local holder
   if redis.acl_check_cmd and redis.acl_check_cmd('GET', key) then
     holder = redis.pcall('GET', key)
   else
-    -- The documented ACL of a producer has SET, but not GET.
+    -- The documented ACL of a producer has SET, but not GET. So this swaps the value out, and puts it back.
     holder = redis.pcall('SET', key, '', 'XX', 'GET', 'KEEPTTL')
     if type(holder) == 'string' then redis.call('SET', key, holder, 'KEEPTTL') end
   end
-  if type(holder) == 'table' then return string.find(holder.err, 'WRONGTYPE Operation', 1, true) and '' end
-  return holder
+  if type(holder) ~= 'table' then return holder end
+
+  local has_other_type = string.find(holder.err, 'WRONGTYPE Operation', 1, true)
+  if has_other_type then return '' end
+  return nil
 end
 
--- Returns the key to set, or nil for a duplicate, and whether an earlier attempt has set it.
+-- Chooses the key for a lock with this value: the shared one, or the scoped one if another scope holds the shared one.
+-- Returns that key, or nil for a duplicate. With a key, it also returns whether an earlier attempt has set it.
 local function choose_lock(shared, scoped, value)
-  local holder, scope = lock_holder(scoped), string.sub(scoped, -17)
-  if holder then return holder == value and scoped or nil, true end
-  holder = lock_holder(shared)
+  -- A scope is `@` and 16 characters. It ends the scoped key and the lock's value.
+  local SCOPE_BYTES = 17
+
+  local scoped_holder = lock_holder(scoped)
+  if scoped_holder == value then return scoped, true end
+  if scoped_holder then return nil, true end
+
+  local holder = lock_holder(shared)
   if not holder then return shared, false end
+  local scope = string.sub(scoped, -SCOPE_BYTES)
   -- An older leader makes the same value without the scope.
   if holder == value or holder .. scope == value then return shared, true end
-  local theirs = string.match(holder, '@%w+$')
-  if theirs and #theirs == #scope and theirs ~= scope then return scoped, false end
+
+  local holder_scope = string.match(holder, '@%w+$')
+  local has_other_scope = holder_scope and #holder_scope == #scope and holder_scope ~= scope
+  if has_other_scope then return scoped, false end
 end
 
 -- Puts the lock's key into a message, so that any worker releases it. Returns nil for an unknown layout.
