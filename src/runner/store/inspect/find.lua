@@ -7,6 +7,7 @@
 --#include "../includes/ids.lua"
 --#include "../includes/index.lua"
 --#include "../includes/index_member.lua"
+--#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
 --#include "../includes/retry_member.lua"
 --#include "../includes/scores.lua"
@@ -24,17 +25,21 @@ local is_first = from_cursor == ''
 local scans = is_first and {} or cmsgpack.unpack(from_cursor)
 local limit = is_first and SHORT_STREAM or 2000
 
+-- An entry's row, if it has the wanted task and that has not ended. `stream` is from `queue_stream` or `dead_letters`.
 local function row_if_wanted(stream, id, fields)
   local task_id, is_ours = stream.task(id, fields)
-  local pending = task_id == wanted and is_ours and stream.open(id)
+  if task_id ~= wanted or not is_ours then return nil end
+  local pending = stream.open(id)
   return pending and entry_row(stream, id, fields, pending)
 end
 
-local function look_up_entry(stream, index, likely)
+-- Returns the wanted task's row if it is in `likely_entry`, or else in an entry that the index has for it.
+local function look_up_entry(stream, index, likely_entry)
   local from, to = index_range_of_task(wanted)
-  local members = redis.call('ZRANGE', index, from, to, 'BYLEX', 'LIMIT', 0, 100)
-  table.insert(members, 1, index_member(wanted, likely or wanted))
-  for _, member in ipairs(members) do
+  local candidates = redis.call('ZRANGE', index, from, to, 'BYLEX', 'LIMIT', 0, 100)
+  table.insert(candidates, 1, index_member(wanted, likely_entry))
+
+  for _, member in ipairs(candidates) do
     local id = indexed_entry(member)
     -- The server refuses numbers that are too large for an id.
     local entry = id and redis.pcall('XRANGE', stream.key, id, id)[1]
@@ -43,80 +48,131 @@ local function look_up_entry(stream, index, likely)
   end
 end
 
--- Scans the entries after the index's mark, indexes them and advances the mark.
-local function scan_stream(stream, index)
-  local scan = is_first and {'0-0', newest_id(stream.key)} or scans.stream
-  if not scan then return end
-  local mark, from = read_mark(index), stream.start()
+-- The bound at which a scan continues: after the acknowledged entries, the index's mark and the previous step's last entry.
+-- Also returns whether entries before it are missing from the index, because an earlier step was unable to write.
+local function scan_start(stream, mark, scanned_to)
+  local from = stream.start()
   if mark and not is_before(mark, from) then from = '(' .. mark end
-  -- An earlier step may have been unable to write.
-  local has_gap = is_before(from, scan[1])
-  if has_gap or from == scan[1] then from = '(' .. scan[1] end
-  local found, added = nil, {}
-  local last, has_more = walk_stream('XRANGE', stream.key, from, scan[2], limit, function(id, fields)
-    local task_id = stream.task(id, fields)
-    if task_id == wanted then found = found or row_if_wanted(stream, id, fields) end
-    if task_id ~= id and stream.open(id) then added[#added + 1], added[#added + 2] = '0', index_member(task_id, id) end
-  end)
-  scans.stream = has_more and {last, scan[2]} or nil
-  if last and not has_gap and redis.call('XLEN', stream.key) > SHORT_STREAM then
-    -- If the user may not write or the server is full, the next search scans these entries again.
-    local is_written = type(redis.pcall('ZADD', index, 0, index_mark(last), unpack(added))) == 'number'
-    if is_written and mark then redis.pcall('ZREM', index, index_mark(mark)) end
-  end
-  return found
+
+  local has_gap = is_before(from, scanned_to)
+  if has_gap or from == scanned_to then from = '(' .. scanned_to end
+  return from, has_gap
 end
 
+-- Adds members to an index and moves its mark. If the user may not write or the server is full, the next search scans their
+-- entries again.
+local function extend_index(index, scores_and_members, old_mark, new_mark)
+  local reply = redis.pcall('ZADD', index, 0, index_mark(new_mark), unpack(scores_and_members))
+  local is_written = type(reply) == 'number'
+  if is_written and old_mark then redis.pcall('ZREM', index, index_mark(old_mark)) end
+end
+
+-- Scans one step of the entries that the index does not cover, and indexes them. Returns the wanted task's row if it is there.
+local function scan_stream(stream, index)
+  if is_first then scans.stream = {'0-0', newest_id(stream.key)} end
+  if not scans.stream then return nil end
+  local scanned_to, end_id = unpack(scans.stream)
+  local mark = read_mark(index)
+  local from, has_gap = scan_start(stream, mark, scanned_to)
+
+  local row
+  local unindexed = {}
+  local last_id, has_more = walk_stream('XRANGE', stream.key, from, end_id, limit, function(id, fields)
+    local task_id = stream.task(id, fields)
+    if task_id == wanted and not row then row = row_if_wanted(stream, id, fields) end
+    if task_id ~= id and stream.open(id) then push_pair(unindexed, '0', index_member(task_id, id)) end
+  end)
+  if has_more then scans.stream = {last_id, end_id} else scans.stream = nil end
+
+  local should_index = last_id and not has_gap and redis.call('XLEN', stream.key) > SHORT_STREAM
+  if should_index then extend_index(index, unindexed, mark, last_id) end
+  return row
+end
+
+-- The row of a sorted set's member with this score and prefix, if there is one.
 local function look_up_member(state, key, score, prefix)
   local rank = seek(key, score, prefix)
   local member = redis.call('ZRANGE', key, rank, rank)[1]
-  return member and starts_with(member, prefix) and member_row(state, key, member)
+  if not member or not starts_with(member, prefix) then return nil end
+  return member_row(state, key, member)
 end
 
 local function score_at(key, rank) return redis.call('ZRANGE', key, rank, rank, 'WITHSCORES')[2] end
 
--- Scans the first members, and then those up to the score that `scan_to` returns, if any.
-local function scan_set(state, key, matches, scan_to)
-  local scan, found = is_first and {''} or scans.set, nil
-  if not scan then return end
-  local cursor, score = walk_set(key, scan[1], limit, function(member)
-    found = found or matches(member) and member_row(state, key, member)
+-- Scans one step of a sorted set, and returns the row of the first member that `matches`. After the first step,
+-- `choose_end_score` tells up to which score further steps go, or returns nil if none is needed.
+local function scan_set(state, key, matches, choose_end_score)
+  if is_first then scans.set = {''} end
+  if not scans.set then return nil end
+  local cursor, end_score = unpack(scans.set)
+
+  local row
+  local next_cursor, next_score = walk_set(key, cursor, limit, function(member)
+    if not row and matches(member) then row = member_row(state, key, member) end
   end)
-  local to = cursor and (scan[2] or scan_to())
-  scans.set = to and read_score(score) <= read_score(to) and {cursor, to} or nil
-  return found
+
+  scans.set = nil
+  if not next_cursor then return row end
+  end_score = end_score or choose_end_score()
+  if end_score and read_score(next_score) <= read_score(end_score) then scans.set = {next_cursor, end_score} end
+  return row
 end
 
+-- Whether the retries and their index differ in number between two scores.
+local function index_lacks_retries(from, to)
+  return redis.call('ZCOUNT', retries_index, from, to) ~= redis.call('ZCOUNT', retries_key, from, to)
+end
+
+-- The score up to which the retries have to be scanned, or nil if their index is complete.
+local function end_of_unindexed_retries(indexed_score)
+  -- Retries with a short delay are not indexed, and all of them are due by `soon`.
+  local next_second = (math.floor(server_millis() / 1000) + 1) * 1000
+  local soon = digits(next_second + SHORT_DELAY)
+
+  -- A score that has not led to the task shows that another version has moved it.
+  if indexed_score or index_lacks_retries('(' .. soon, '+inf') then return score_at(retries_key, -1) end
+  if index_lacks_retries(score_at(retries_key, 0), soon) then return soon end
+  return nil
+end
+
+-- One function for each place. It returns the task's row if this step finds it.
 local find = {}
 
--- One script covers the stream and the retries, since a task moves back and forth between them.
+-- One script covers the limits, the stream and the retries, since a task moves back and forth between them.
 function find.queue()
-  local queue, retries, index, prefix = queue_stream(place_key, group), retries_key, retries_index, retry_member_prefix(wanted)
-  local function matches(member) return starts_with(member, prefix) end
-  local function lacks_some(from, to)
-    return redis.call('ZCOUNT', index, from, to) ~= redis.call('ZCOUNT', retries, from, to)
-  end
-  local score = redis.call('ZSCORE', index, wanted)
-  local function scan_to()
-    local soon = digits((math.floor(server_millis() / 1000) + 1) * 1000 + SHORT_DELAY)
-    -- A score that has not led to the task shows that another version has moved it.
-    if score or lacks_some('(' .. soon, '+inf') then return score_at(retries, -1) end
-    return lacks_some(score_at(retries, 0), soon) and soon
-  end
+  local stream = queue_stream(place_key, group)
+  local indexed_score = redis.call('ZSCORE', retries_index, wanted)
+  local prefix = retry_member_prefix(wanted)
+
   local limits = limit_records({limits = limits_key, lanes = lanes_key, tasks = tasks_key})
   local limited = limits.task(wanted)
   if limited and limited.fields then return limited_row(limits, limited, limits.list_fields(wanted, limited.fields)) end
-  return look_up_entry(queue, place_index, limited and limited.entry) or score and look_up_member('failing', retries, score, prefix)
-    or scan_stream(queue, place_index) or scan_set('failing', retries, matches, scan_to)
+
+  local admitted_entry = limited and limited.entry
+  local row = look_up_entry(stream, place_index, admitted_entry or wanted)
+  if not row and indexed_score then row = look_up_member('failing', retries_key, indexed_score, prefix) end
+  if row then return row end
+
+  local function matches(member) return starts_with(member, prefix) end
+  local function choose_end_score() return end_of_unindexed_retries(indexed_score) end
+  return scan_stream(stream, place_index) or scan_set('failing', retries_key, matches, choose_end_score)
 end
 
 function find.dead()
   local dead = dead_letters(place_key, group)
-  return look_up_entry(dead, place_index) or scan_stream(dead, place_index)
+  return look_up_entry(dead, place_index, wanted) or scan_stream(dead, place_index)
 end
 
 function find.delayed()
-  local key, score, prefix = place_key, implied_score, delayed_prefix(wanted)
+  local REQUEUED_SCORE = '0'
+  local prefix = delayed_prefix(wanted)
+  local is_score_known = implied_score ~= 'any'
+  if is_score_known then
+    local row = look_up_member('delayed', place_key, implied_score, prefix)
+      or look_up_member('delayed', place_key, REQUEUED_SCORE, prefix)
+    if row then return row end
+  end
+
   local function matches(member)
     if starts_with(member, prefix) then return true end
     -- Other producers may order and space their JSON differently.
@@ -124,10 +180,15 @@ function find.delayed()
     local is_json, task = pcall(cjson.decode, member)
     return is_json and type(task) == 'table' and task.id == wanted
   end
-  -- A requeued one has the score 0.
-  return score ~= 'any' and (look_up_member(place, key, score, prefix) or look_up_member(place, key, '0', prefix))
-    or scan_set(place, key, matches, function() return score == 'any' and score_at(key, -1) end)
+
+  -- Only a task whose score is unknown can be anywhere in the set.
+  local function choose_end_score()
+    if is_score_known then return nil end
+    return score_at(place_key, -1)
+  end
+  return scan_set('delayed', place_key, matches, choose_end_score)
 end
 
 local row = find[place]()
-return {next(scans) and cmsgpack.pack(scans) or false, {row or nil}}
+local next_cursor = next(scans) ~= nil and cmsgpack.pack(scans)
+return {next_cursor, {row or nil}}

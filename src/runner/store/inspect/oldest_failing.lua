@@ -15,24 +15,39 @@
 local retries = KEYS[1]
 local cursor, limit, unreadable, could_not_start, json = ARGV[1], tonumber(ARGV[2]), ARGV[3], ARGV[4], ARGV[5]
 
-local wanted, examples_left = {}, cursor == '' and 4 or 0
+local wanted = {}
 for _, name in ipairs(cjson.decode(json)) do wanted[name] = true end
 
--- A handler's own error can have the same words, but only after 'failed: '.
+-- How many more tasks are decoded whatever their error is.
+local examples_left = 0
+if cursor == '' then examples_left = 4 end
+
+-- Whether an error says that the task could not start. A handler's own error can have the same words, but only after 'failed: '.
 local function is_refusal(why)
-  return starts_with(why, unreadable) or starts_with(string.match(why, ', attempt %d+%) (.*)') or '', could_not_start)
+  if starts_with(why, unreadable) then return true end
+  local after_attempt = string.match(why, ', attempt %d+%) (.*)') or ''
+  return starts_with(after_attempt, could_not_start)
 end
 
-local rows, positions = {}, {}
+local rows = {}
+-- The position in `rows` for each kind of task. A kind is a name, and whether the task has started.
+local positions = {}
+
+-- Keeps a task's row, unless an older task of its kind has one.
 local function keep_if_oldest(member)
   local id, fields, why = parse_retry_member(member)
-  local name, has_started = task_name(value_of(fields, 'payload') or ''), is_refusal(why) and 0 or 1
-  if has_started == 1 then wanted[name] = nil end
+  local name = task_name(value_of(fields, 'payload') or '')
+  local started_flag = 0
+  if not is_refusal(why) then
+    started_flag = 1
+    wanted[name] = nil
+  end
 
-  local key = has_started .. name
-  positions[key] = positions[key] or #rows + 1
-  local kept = rows[positions[key]]
-  if not kept or time_in_id(id) < time_in_id(kept[2]) then rows[positions[key]] = {name, id, why, has_started} end
+  local kind = started_flag .. name
+  local at = positions[kind] or #rows + 1
+  positions[kind] = at
+  local kept_id = rows[at] and rows[at][2]
+  if not kept_id or time_in_id(id) < time_in_id(kept_id) then rows[at] = {name, id, why, started_flag} end
 end
 
 local next_cursor = walk_set(retries, cursor, limit, function(member)

@@ -14,34 +14,58 @@ local place, group, cursor = unpack(ARGV, 4, 6)
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
-local LIMIT = BUDGET_TASKS
-local stale, bytes_left = {}, BUDGET_BYTES
-if place == 'failing' then
-  -- A runner's ACL has no ZCOUNT to seek with. So a member counts as live while any task has its score.
-  local rank, is_live = tonumber(cursor) or 0, {}
-  local found = redis.call('ZRANGE', index, rank, rank + LIMIT - 1, 'WITHSCORES')
-  for i = 1, #found, 2 do
-    local score = found[i + 1]
+local stale = {}
+
+-- Checks one batch of the retries' index, and adds to `stale`. Returns the next cursor, which is a rank, or false at the end.
+-- A runner's ACL has no ZCOUNT to seek with. So a member counts as live while any task has its score.
+local function sweep_retries()
+  local rank = tonumber(cursor) or 0
+  local ids_and_scores = redis.call('ZRANGE', index, rank, rank + BUDGET_TASKS - 1, 'WITHSCORES')
+  local is_live = {}
+  local bytes_left = BUDGET_BYTES
+  for i = 1, #ids_and_scores, 2 do
+    local id, score = ids_and_scores[i], ids_and_scores[i + 1]
     if is_live[score] == nil then
       local task = redis.call('ZRANGE', key, score, score, 'BYSCORE', 'LIMIT', 0, 1)[1]
-      is_live[score], bytes_left = task ~= nil, bytes_left - #(task or '')
+      is_live[score] = task ~= nil
+      if task then bytes_left = bytes_left - #task end
     end
-    if is_live[score] then rank = rank + 1 else stale[#stale + 1] = found[i] end
-    if bytes_left <= 0 then break end
+
+    -- A stale member is removed, so it does not count towards the next rank.
+    if is_live[score] then rank = rank + 1 else table.insert(stale, id) end
+    if bytes_left <= 0 then return tostring(rank) end
   end
-  cursor = (#found == 2 * LIMIT or bytes_left <= 0) and tostring(rank)
-else
-  local stream = (place == 'dead' and dead_letters or queue_stream)(key, group)
+
+  local may_have_more = #ids_and_scores == 2 * BUDGET_TASKS
+  return may_have_more and tostring(rank)
+end
+
+-- Checks one batch of a stream's index, and adds to `stale`. Returns the next cursor, which is a member, or false at the end.
+local function sweep_stream(stream)
   drop_passed_mark(stream, index)
-  local found = call_or({}, 'ZRANGE', index, '(' .. cursor, '+', 'BYLEX', 'LIMIT', 0, LIMIT)
-  for _, member in ipairs(found) do
+  local members = call_or({}, 'ZRANGE', index, '(' .. cursor, '+', 'BYLEX', 'LIMIT', 0, BUDGET_TASKS)
+  local bytes_left = BUDGET_BYTES
+  for _, member in ipairs(members) do
+    -- The mark has no task, and is skipped.
     local id = entry_in_index_member(member)
-    local entry = id and stream.open(id) and redis.call('XRANGE', key, id, id)[1]
-    if entry then bytes_left = bytes_left - size_of(entry[2]) elseif id then stale[#stale + 1] = member end
-    cursor = member
-    if bytes_left <= 0 then break end
+    if id then
+      local entry = stream.open(id) and redis.call('XRANGE', key, id, id)[1]
+      if entry then bytes_left = bytes_left - size_of(entry[2]) else table.insert(stale, member) end
+    end
+    if bytes_left <= 0 then return member end
   end
-  cursor = (#found == LIMIT or bytes_left <= 0) and cursor
+
+  local may_have_more = #members == BUDGET_TASKS
+  return may_have_more and members[#members]
+end
+
+local next_cursor
+if place == 'failing' then
+  next_cursor = sweep_retries()
+elseif place == 'dead' then
+  next_cursor = sweep_stream(dead_letters(key, group))
+else
+  next_cursor = sweep_stream(queue_stream(key, group))
 end
 if #stale > 0 then redis.call('ZREM', index, unpack(stale)) end
-return {cursor, #stale}
+return {next_cursor, #stale}
