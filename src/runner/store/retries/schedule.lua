@@ -22,9 +22,10 @@
 local queue = new_queue(KEYS, ARGV)
 local lock_keys = slice(KEYS, OWN)
 local channel = ARGV[6]
-local values = slice(ARGV, 7)
+local first_entry = ARGV[7]
 
-local VALUES_PER_ENTRY = 9
+local FIRST_VALUE, VALUES_PER_ENTRY = 7, 9
+local entry_count = math.floor((#ARGV - FIRST_VALUE + 1) / VALUES_PER_ENTRY)
 local stream, group = queue.stream, queue.group
 local endings = open_endings(queue, lock_keys)
 -- Rounded up, since a task must not run early.
@@ -33,7 +34,7 @@ local limits = used_limits(queue)
 
 -- Entries that fail together are usually neighbours, so one call finds most of their XPENDING rows.
 local pending_rows = {}
-for _, row in ipairs(redis.call('XPENDING', stream, group, values[1], '+', math.floor(#values / VALUES_PER_ENTRY))) do
+for _, row in ipairs(redis.call('XPENDING', stream, group, first_entry, '+', entry_count)) do
   pending_rows[row[1]] = row
 end
 
@@ -59,6 +60,7 @@ local function copy_fields(task, entry, count)
   return true
 end
 
+-- Ends a task instead of retrying it.
 local function end_task(task, entry, outcome)
   endings.add({id = task.id, outcome = outcome, fields = task.fields, entry = entry, is_deleted = queue.deletes})
 end
@@ -86,9 +88,9 @@ local function keep_lock(lock)
 end
 
 local next_lock = 1
-for i = 1, #values, VALUES_PER_ENTRY do
+for i = FIRST_VALUE, #ARGV, VALUES_PER_ENTRY do
   local entry, consumer, deliveries, delay, member, copied, lock_value, lock_lasts, postpones =
-    unpack(values, i, i + VALUES_PER_ENTRY - 1)
+    unpack(ARGV, i, i + VALUES_PER_ENTRY - 1)
   local lock
   if lock_value ~= '' and lock_keys[next_lock] then
     lock = {key = lock_keys[next_lock], value = lock_value, lasts = lock_lasts}
@@ -98,7 +100,8 @@ for i = 1, #values, VALUES_PER_ENTRY do
   if is_still_held(entry, consumer, tonumber(deliveries)) then
     local id, fields, why = unpack_retry_member(member)
     local task = {id = id, fields = fields, why = why, member = member, delay = tonumber(delay), lock = lock}
-    local is_deleted = copied ~= '0' and not copy_fields(task, entry, tonumber(copied))
+    copied = tonumber(copied)
+    local is_deleted = copied > 0 and not copy_fields(task, entry, copied)
     if is_deleted then table.insert(deleted, entry) end
     plan_retry(task, entry, is_deleted, postpones == '1')
   end

@@ -23,14 +23,15 @@ local function release_locks(queue, locks, lock_keys)
     return type(reply) ~= 'table'
   end
 
-  local is_given = {}
-  for _, key in ipairs(lock_keys) do is_given[key] = true end
+  local given_keys = {}
+  for _, key in ipairs(lock_keys) do given_keys[key] = key end
 
   local listed = {}
   for i = 1, #locks, 2 do
     local name, value = locks[i], locks[i + 1]
-    local lock_key = 'taskrunner:unique:' .. name
-    local is_released = is_given[lock_key] and try_release(lock_key, value)
+    local wanted = 'taskrunner:unique:' .. name
+    local key = given_keys[wanted]
+    local is_released = key and try_release(key, value)
     if not is_released then push_pair(listed, '0', cjson.encode({name, value})) end
   end
   if #listed == 0 then return false end
@@ -89,14 +90,12 @@ local function open_endings(queue, lock_keys, dead_keys)
   -- Sets a task's `tag` and `name` from its fields, and notes its lock.
   local function read_fields(task)
     task.tag = task.tag or tag_of(task.fields)
-    task.name = nil
 
     -- A producer may not know that the task has a result, so a queue with results needs every task's name.
     local needs_name = queue.results ~= ''
     local message = value_of(task.fields, 'payload') or ''
-    if not needs_name and is_plain_message(message) then return end
-
-    local head = parse_head(message)
+    local head = {}
+    if needs_name or not is_plain_message(message) then head = parse_head(message) end
     task.name = head.task_name
 
     local lock_name = head.unique_key
