@@ -1,13 +1,6 @@
 //! The schedules of periodic tasks. The declared ones share one hash, and the [`stored`] ones another.
 //!
-//! A schedule has these fields, each suffixed with `:<name>`. Times are Unix ms.
-//!
-//! - `timing`, `missed`, `message`: Its cron expression and zone or its interval, its policy for missed runs, and its
-//!   task message.
-//! - `paused`, `last`: Whether it is paused, and the id of its latest task.
-//! - `done`: The time up to which all occurrences have been handled.
-//! - `declared`: When a declaration was last applied.
-//! - `retired`, `revived`: Since when no live instance declares it, in place of `declared`, and when one did again.
+//! `schedules/fields.lua` describes the fields of both.
 //!
 //! An *occurrence* is a time at which a schedule is due. The *fence* makes a script fail once the leader's term has ended.
 

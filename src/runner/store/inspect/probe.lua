@@ -3,37 +3,82 @@
 -- Returns the time in Unix ms; for each of the first four keys its size and its first score; the names and expiries of
 -- unfinished batches; the names of some declared schedules; and whether there are stored ones (1 or 0).
 --#include "../../../lua/time.lua"
+--#include "../schedules/fields.lua"
 
 local set_keys, expiries, schedules = {unpack(KEYS, 1, 4)}, KEYS[5], KEYS[6]
 
-local now, SAMPLE = server_millis(), 500
-local sets, batches, names = {}, {}, {}
-for i = 1, 4 do
-  local first = redis.call('ZRANGE', set_keys[i], 0, 0, 'WITHSCORES')[2]
-  -- Fewer users may call ZCARD.
-  local count = first and redis.pcall('ZCARD', set_keys[i]) or 0
-  sets[i] = {type(count) == 'number' and count or 1, first or false}
+local SAMPLE = 500
+local SCANNED_FIELDS = 2000
+-- A batch may be stuck once it has not changed for this long.
+local OPEN_SUSPECT_AFTER_MS = 600000
+local SEALED_SUSPECT_AFTER_MS = 60000
+
+-- Returns a list with a sorted set's size and its lowest score, which is false if the set is empty.
+local function describe_set(key)
+  local lowest_score = redis.call('ZRANGE', key, 0, 0, 'WITHSCORES')[2]
+  if not lowest_score then return {0, false} end
+
+  local size = redis.pcall('ZCARD', key)
+  -- Some users may not call ZCARD. The set has at least the member that was just read.
+  if type(size) ~= 'number' then size = 1 end
+  return {size, lowest_score}
 end
 
-local function add_batches(...)
-  local found = redis.call('ZRANGE', expiries, ...)
-  for i = 1, #found, 2 do
-    if string.sub(found[i], 1, 6) == 'final:' then batches[#batches + 1] = {string.sub(found[i], 7), found[i + 1]} end
+-- Adds the id and the expiry of each unfinished batch among `records`, which has names and expiries in turn.
+local function collect_batches(batches, records)
+  for i = 1, #records, 2 do
+    local name, expiry = records[i], records[i + 1]
+    -- Only an unfinished batch has a record of its final task.
+    local id = string.match(name, '^final:(.*)')
+    if id then table.insert(batches, {id, expiry}) end
   end
-  return #found == 2 * SAMPLE
-end
--- Other records lie among the batches, so these ranges begin with the batches that have just become suspect.
-if add_batches(digits(now), '+inf', 'BYSCORE', 'LIMIT', 0, SAMPLE, 'WITHSCORES') then
-  add_batches(digits(now + OPEN_BATCH_LASTS_MS - 600000), digits(now), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
-  add_batches(digits(now + SEALED_BATCH_LASTS_MS - 60000), digits(now + OPEN_BATCH_LASTS_MS), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
 end
 
+-- Returns a sample of the records that expire between two times, the latest first, as names and expiries in turn.
+local function sample_backwards(latest, earliest)
+  return redis.call('ZRANGE', expiries, digits(latest), digits(earliest), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
+end
+
+-- Returns the ids and expiries of some unfinished batches.
+local function sample_batches(now)
+  local batches = {}
+  local first_records = redis.call('ZRANGE', expiries, digits(now), '+inf', 'BYSCORE', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
+  collect_batches(batches, first_records)
+  local has_read_all = #first_records < 2 * SAMPLE
+  if has_read_all then return batches end
+
+  -- Other records lie among the batches, so two more samples begin with the batches that have just become suspect.
+  -- A batch's expiry tells when it last changed. One that changed now would have one of these.
+  local open_expiry = now + OPEN_BATCH_LASTS_MS
+  local sealed_expiry = now + SEALED_BATCH_LASTS_MS
+  collect_batches(batches, sample_backwards(open_expiry - OPEN_SUSPECT_AFTER_MS, now))
+  collect_batches(batches, sample_backwards(sealed_expiry - SEALED_SUSPECT_AFTER_MS, open_expiry))
+  return batches
+end
+
+-- Returns the names of some declared schedules, or false if the user may not scan. The caller then reads them in full.
+local function sample_schedule_names()
+  local reply = redis.pcall('HSCAN', schedules, 0, 'MATCH', done_field('*'), 'COUNT', SCANNED_FIELDS)
+  if reply.err then return false end
+
+  local fields_and_values = reply[2]
+  local names = {}
+  for i = 1, #fields_and_values, 2 do
+    local _, name = split_field(fields_and_values[i])
+    table.insert(names, name)
+  end
+  return names
+end
+
+local now = server_millis()
+local sets = {}
+for i, key in ipairs(set_keys) do sets[i] = describe_set(key) end
+local batches = sample_batches(now)
+
+local names = {}
 local has_stored = false
 if redis.call('EXISTS', schedules) == 1 then
-  has_stored = redis.pcall('HMGET', schedules, 'stored')[1]
-  -- Without the permission for it, the schedules are read in full.
-  local found = redis.pcall('HSCAN', schedules, 0, 'MATCH', 'done:*', 'COUNT', 4 * SAMPLE)
-  for i = 1, found[2] and #found[2] or 0, 2 do names[#names + 1] = string.sub(found[2][i], 6) end
-  if found.err then names = false end
+  has_stored = redis.pcall('HMGET', schedules, MARKER_FIELD)[1]
+  names = sample_schedule_names()
 end
 return {digits(now), sets, batches, names, has_stored and 1 or 0}

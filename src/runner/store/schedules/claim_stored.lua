@@ -3,14 +3,15 @@
 -- It takes the two indexes unused, so that an ACL that lacks them refuses a move before the schedule leaves its old queue.
 -- ARGV: name, a random number.
 -- Returns the claim and the name's trace in this queue; or nil if an instance declares this name.
---#include "../../../lua/time.lua"
+--#include "fields.lua"
 
 local schedules, declared = KEYS[1], KEYS[4]
 local name, seed = ARGV[1], ARGV[2]
 
-if redis.call('HMGET', declared, 'declared:' .. name)[1] then return false end
+local is_declared = redis.call('HMGET', declared, declared_field(name))[1]
+if is_declared then return false end
 
-local claim, trace = unpack(redis.call('HMGET', schedules, 'claim:' .. name, 'trace:' .. name))
-claim = claim or digits(server_micros()) .. '-' .. seed
-redis.call('HSET', schedules, 'claim:' .. name, claim)
+local claim, trace = unpack(redis.call('HMGET', schedules, claim_field(name), trace_field(name)))
+claim = claim or new_claim(seed)
+redis.call('HSET', schedules, claim_field(name), claim)
 return {claim, trace}

@@ -2,9 +2,11 @@
 -- KEYS: stored schedules.
 -- ARGV: name, the trace.
 -- Returns 1.
+--#include "fields.lua"
 
 local schedules = KEYS[1]
-local field, trace = 'trace:' .. ARGV[1], ARGV[2]
+local name, trace = ARGV[1], ARGV[2]
 
-if redis.call('HMGET', schedules, field)[1] == trace then redis.call('HDEL', schedules, field) end
+local current_trace = redis.call('HMGET', schedules, trace_field(name))[1]
+if current_trace == trace then redis.call('HDEL', schedules, trace_field(name)) end
 return 1

@@ -1,14 +1,6 @@
 //! Which instance declares which schedules, and therefore which schedules run.
 //!
-//! The hash has these fields:
-//!
-//! - `instance:<id>`: When the instance started and last declared, and the SHA-1 of its set or `stopped`. Kept for 10
-//!   minutes.
-//! - `set:<sha1>`: A set of schedules as JSON: `{name: [timing, missed, message]}`.
-//! - `written:<name>`: The SHA-1 of the definition and the `declared` value at the last check, which reveal writes by
-//!   `4f39bc6`.
-//! - `anonymous:<name>`: The latest declaration by that release, as JSON.
-//! - `applied:`: For which instances and sets the declarations were last applied, and when, as JSON.
+//! `declarations.lua` describes the fields of the hash. A silent instance's declaration is kept for 10 minutes.
 //!
 //! After an outage of Redis, instances have 4 s to reconnect before they count as gone. If all the instances that declare a
 //! schedule are gone, it stops until one of them returns.

@@ -1,5 +1,5 @@
 -- Records what an instance declares, and makes the schedules match the declarations of the live instances. Among several
--- definitions of one name, that of the instance that started last wins. ../schedules.rs and declarations.rs describe the fields.
+-- definitions of one name, that of the instance that started last wins. fields.lua and declarations.lua have the layouts.
 --
 -- Release 4f39bc6 declares anonymously: it overwrites the definition when it starts, and sets `declared` every minute.
 -- It also ignores a schedule without that field, so its leader does not run a retired schedule, and its instances can
@@ -9,294 +9,267 @@
 -- while they stay the same.
 --
 -- KEYS: schedules, declarations, and the instance records unless this is a cluster.
--- ARGV: 'start', 'renew', 'withdraw', or for the leader 'check' or 'redo'; instance id; its schedules as JSON {name: [timing, missed, message]};
+-- ARGV: 'start', 'renew', 'withdraw', or for the leader 'check' or 'redo'; instance id; its set of schedules as JSON;
 -- channel; for how many ms an instance record is valid; on a cluster, the records as a JSON list (empty if unknown).
 -- Returns when the declarations were last applied, in Unix µs, or nil if that has to be done every time; and for the leader,
 -- whether there are stored schedules.
 --#include "../../../lua/time.lua"
---#include "../includes/access.lua"
 --#include "../includes/lists.lua"
 --#include "../registry/silence.lua"
+--#include "apply.lua"
+--#include "declarations.lua"
+--#include "drafts.lua"
+--#include "fields.lua"
 
-local schedules, declarations, instances = unpack(KEYS, 1, 3)
+local schedules, declarations, instances = new_draft(KEYS[1]), new_draft(KEYS[2]), KEYS[3]
 local action, caller, declared_json, channel = unpack(ARGV, 1, 4)
 local record_lasts, records_json = tonumber(ARGV[5]), ARGV[6]
+local is_leader = action == 'check' or action == 'redo'
 
 -- How long a declaration counts by itself, since the records may have been read before its instance started.
-local FRESH = 5000
--- Every instance declares once a minute.
-local RECENT = 75000
+local FRESH_MS = 5000
 -- How long a silent instance's declaration is kept, to count again as soon as its record is back.
-local KEPT = 600000
-
--- Older releases remove a schedule whose field `declared` is a day old.
-local RESTAMP_AFTER = 43200000
--- How many schedules, or bytes of them, are in memory at a time. Redis 6.2 hashes just a sample of a long string, and so
--- compares each new one with all similar ones that it has.
-local PART, PART_BYTES = 250, 50000
--- For how long the declarations outlast a write. Release 9215a0f sets less, which shows that it has written last.
-local LASTS, LASTS_IN_9215A0F = 90000000, 86400000
+local KEPT_MS = 600000
 
 local micros = server_micros()
 local now = math.floor(micros / 1000)
-local function is_within(limit, at) return math.abs(now - (tonumber(at) or 0)) <= limit end
 
--- A hash with fields `kind:name` as hash[kind][name].
-local function by_kind(all)
-  local hash = setmetatable({}, {__index = function(hash, kind) hash[kind] = {} return hash[kind] end})
-  for i = 1, #all, 2 do
-    local kind, name = string.match(all[i], '^(%a+):(.*)$')
-    if kind then hash[kind][name] = all[i + 1] end
+-- Returns a list with the id and the record of each instance, or nil if they cannot be read.
+local function read_instance_records()
+  local records
+  if instances then
+    records = redis.pcall('HGETALL', instances)
+  else
+    records = decode_table(records_json)
   end
-  return hash
-end
-local stored, known, has_changed = nil, nil, false
-local added, deleted = {[schedules] = {}, [declarations] = {}}, {[schedules] = {}, [declarations] = {}}
-
--- Sets a field, or deletes it if the value is nil, at the next `save`. Returns whether it was different.
-local function put(hash, kind, name, value)
-  if type(value) == 'number' then value = digits(value) end
-  if hash[kind][name] == value then return false end
-  local key = hash == stored and schedules or declarations
-  if value then push_pair(added[key], kind .. ':' .. name, value) else table.insert(deleted[key], kind .. ':' .. name) end
-  hash[kind][name] = value
-  return true
+  if not records or records.err then return nil end
+  return records
 end
 
--- No field is set after it was deleted.
-local function save()
-  local has_written = false
-  for _, key in ipairs({schedules, declarations}) do
-    if not has_written and (added[key][1] or deleted[key][1]) then check_access(key, 'HDEL') has_written = true end
-    call_in_parts('HSET', key, added[key])
-    call_in_parts('HDEL', key, deleted[key])
-    added[key], deleted[key] = {}, {}
-  end
-  -- After a rollback, nothing else would delete it. The election reports a missing permission for this.
-  if has_written then redis.pcall('PEXPIRE', declarations, LASTS) end
-end
-
-local function decode(json)
-  if not json then return nil end
-  local is_valid, value = pcall(cjson.decode, json)
-  return is_valid and type(value) == 'table' and value or nil
-end
-
-local function parse_instance(value)
-  local since, seen, set = string.match(value or '', '^(%d+) (%d+) (%w+)$')
-  return tonumber(since), seen, set
-end
-
--- The caller's new field `instance`, and its set.
-local function renewed(value)
-  local since, _, set = parse_instance(value)
-  -- A withdrawal is final, so that a renewal still in flight cannot undo it.
-  if action == 'withdraw' then set = 'stopped' end
-  if set ~= 'stopped' and (action == 'start' or not set) then set = redis.sha1hex(declared_json) end
-  return string.format('%.0f %.0f %s', since or (action == 'start' and now or 0), now, set), set
-end
-
--- Returns the ids with a valid record (nil if unknown), whether any of them may declare anonymously, and the time of the
--- caller's record.
-local function live_instances()
-  local records = instances and redis.pcall('HGETALL', instances) or decode(records_json)
-  if not records or records.err then return nil, true end
+-- Returns what the instance records say about the group:
+--   live                a table whose keys are the ids with a valid record, or nil if they are unknown
+--   has_anonymous       whether any of those instances may declare anonymously
+--   caller_reported_at  the time of the caller's record, if known
+local function read_group()
+  local records = read_instance_records()
+  if not records then return {has_anonymous = true} end
   -- Nobody is known to be alive or gone, so the schedules stay as they are.
-  if is_after_outage(records, caller, now, record_lasts) then return {}, true end
-  local live, has_anonymous = {}, false
+  if is_after_outage(records, caller, now, record_lasts) then return {live = {}, has_anonymous = true} end
+
+  local live = {}
+  local has_anonymous = false
   for i = 1, #records, 2 do
-    if is_within(record_lasts, string.match(records[i + 1], '^%d+') or 0) then
-      live[records[i]] = true
-      -- Later releases append a tab and their stream.
-      has_anonymous = has_anonymous or not string.find(records[i + 1], '\t', 1, true)
+    local id, record = records[i], records[i + 1]
+    local recorded_at = string.match(record, '^%d+')
+    if is_within(record_lasts, recorded_at, now) then
+      live[id] = true
+      -- Releases that declare under their id append a tab and their stream.
+      local has_stream = string.find(record, '\t', 1, true)
+      if not has_stream then has_anonymous = true end
     end
   end
-  live[caller] = action ~= 'withdraw' or nil
-  return live, has_anonymous, reported_at((value_of(records, caller)))
+  if action == 'withdraw' then live[caller] = nil else live[caller] = true end
+
+  local caller_record = value_of(records, caller)
+  return {live = live, has_anonymous = has_anonymous, caller_reported_at = reported_at(caller_record)}
 end
 
-local live, has_anonymous, caller_reported_at = live_instances()
+local group = read_group()
 
--- Whether an instance's declaration 'counts', is 'kept', or is to be forgotten.
-local function standing(id, value)
-  local _, seen, set = parse_instance(value)
-  if set and (live and live[id] or is_within(live and FRESH or RECENT, seen)) then return 'counts' end
-  return set and is_within(KEPT, seen) and 'kept' or nil
+-- Returns the caller's declaration after this call, given the present value of its field `instance`, if any.
+local function renew_declaration(value)
+  local declaration = parse_declaration(value)
+  if not declaration then
+    -- An instance whose start is unknown counts as the oldest.
+    declaration = {started_at = 0}
+    if action == 'start' then declaration.started_at = now end
+  end
+  declaration.declared_at = now
+
+  -- A withdrawal is final, so that a renewal still in flight cannot undo it.
+  if action == 'withdraw' or declaration.set == STOPPED then
+    declaration.set = STOPPED
+  elseif action == 'start' or not declaration.set then
+    declaration.set = redis.sha1hex(declared_json)
+  end
+  return declaration
 end
 
--- A digest of what the winners depend on, for these instances and the live ones.
+-- Whether an instance counts as alive. If the records are unknown, only the age of its declaration can tell.
+local function is_alive(id, declaration)
+  if not group.live then return is_within(RECENT_MS, declaration.declared_at, now) end
+  return group.live[id] or is_within(FRESH_MS, declaration.declared_at, now)
+end
+
+-- Returns 'counts' for the declaration of a live instance, 'kept' if the instance may yet return, and nil if it is long gone.
+local function state_of(id, declaration)
+  if is_alive(id, declaration) then return 'counts' end
+  if is_within(KEPT_MS, declaration.declared_at, now) then return 'kept' end
+  return nil
+end
+
+-- Returns a digest of the declarations of these instances and of the live ones. While it stays the same, the same sets win.
 local function summarize(ids)
-  local all, parts = {}, {tostring(next(live) ~= nil)}
-  for _, id in ipairs(ids) do all[id] = true end
-  for id in pairs(live) do all[id] = true end
-  for id in pairs(all) do
-    local value = redis.call('HGET', declarations, 'instance:' .. id)
-    local since, _, set = parse_instance(value)
-    if set then parts[#parts + 1] = table.concat({id, digits(since), set, standing(id, value) or ''}, ' ') end
-  end
-  table.sort(parts)
-  return redis.sha1hex(table.concat(parts, '\n'))
-end
+  local all_ids = {}
+  for _, id in ipairs(ids) do all_ids[id] = true end
+  for id in pairs(group.live) do all_ids[id] = true end
 
--- Returns the sets that count, the winning one first, and forgets instances that are long gone.
-local function rank_sets()
-  local is_used, started, sets = {}, {}, {}
-  for id, value in pairs(known.instance) do
-    local found, since, _, set = standing(id, value), parse_instance(value)
-    if found then is_used[set] = true else put(known, 'instance', id, nil) end
-    if found == 'counts' then started[set] = math.max(since, started[set] or 0) end
-  end
-  for set, json in pairs(known.set) do
-    if not is_used[set] then put(known, 'set', set, nil) end
-    if started[set] then sets[#sets + 1] = {since = started[set], set = set, json = json} end
-  end
-  table.sort(sets, function(one, other) return one.since > other.since or one.since == other.since and one.set > other.set end)
-  return sets
-end
-
-local function definition_of(name)
-  return {stored.timing[name] or '', stored.missed[name] or 'once', stored.message[name] or ''}
-end
-local function digest_of(name) return redis.sha1hex(table.concat(definition_of(name), '\n')) end
-
--- Returns the recent anonymous declaration of a schedule, which shows as a `declared` that this script did not write.
-local function anonymous_declaration(name)
-  local found, declared = decode(known.anonymous[name]), stored.declared[name]
-  local digest, stamp = string.match(known.written[name] or '', '^(%w+) (.*)$')
-  if declared and declared ~= stamp then
-    if digest ~= digest_of(name) then
-      found = {definition = definition_of(name), since = tonumber(declared) or 0}
-    end
-    found = found or {definition = definition_of(name), since = 0}
-    found.seen = declared
-    put(known, 'anonymous', name, cjson.encode(found))
-  end
-  if found and is_within(RECENT, found.seen or 0) then return found end
-  put(known, 'anonymous', name, nil)
-end
-
-local restamps, stamp_now = action == 'redo' or has_anonymous and action ~= 'check', digits(now - 1)
-local function activate(name, winner)
-  local timing, missed, message = unpack(winner.definition)
-  -- With another timing it starts afresh. Otherwise it keeps the occurrences that it has missed.
-  if put(stored, 'timing', name, timing) or not stored.done[name] then
-    put(stored, 'done', name, now)
-    has_changed = true
-  end
-  put(stored, 'missed', name, missed)
-  put(stored, 'message', name, message)
-  local retired_at = tonumber(stored.retired[name]) or 0
-  if put(stored, 'retired', name, nil) then
-    -- An instance reports just before it first declares. A schedule that was retired in between has missed nothing.
-    local was_starting = action == 'start' and caller_reported_at and caller_reported_at <= retired_at
-    if not was_starting then put(stored, 'revived', name, now) end
-    has_changed = true
-  end
-  -- One ms early, so that an anonymous declaration in this same ms still shows.
-  if restamps or not is_within(RESTAMP_AFTER, stored.declared[name]) then put(stored, 'declared', name, stamp_now) end
-end
-
-local function retire(name)
-  if stored.declared[name] then
-    put(stored, 'retired', name, now)
-    put(stored, 'declared', name, nil)
-  end
-end
-
-local function read_stored(names)
-  stored = by_kind({})
-  for _, kind in ipairs({'timing', 'missed', 'message', 'done', 'declared', 'retired'}) do
-    local fields, values = {}, stored[kind]
-    for i = 1, #names do fields[i] = kind .. ':' .. names[i] end
-    for i, value in ipairs(redis.call('HMGET', schedules, unpack(fields))) do values[names[i]] = value or nil end
-  end
-end
-
--- Gives each of these schedules its definition, or retires it if it has none.
-local function apply(names, definitions, since)
-  if not names[1] then return end
-  read_stored(names)
-  for _, name in ipairs(names) do
-    local winner, anonymous = definitions[name] and {definition = definitions[name], since = since}, anonymous_declaration(name)
-    if has_anonymous and anonymous and (not winner or anonymous.since > winner.since) then winner = anonymous end
-    local writes = #added[schedules]
-    if winner then activate(name, winner) else retire(name) end
-    local is_unchanged = #added[schedules] == writes and not anonymous and stored.timing[name] and known.written[name]
-      and string.sub(known.written[name], 42) == (stored.declared[name] or '')
-    if not is_unchanged then
-      put(known, 'written', name, stored.timing[name] and digest_of(name) .. ' ' .. (stored.declared[name] or ''))
+  local is_any_live = next(group.live) ~= nil
+  local lines = {tostring(is_any_live)}
+  for id in pairs(all_ids) do
+    local declaration = parse_declaration(redis.call('HGET', declarations.key, instance_field(id)))
+    if declaration then
+      local state = state_of(id, declaration) or ''
+      local line = table.concat({id, digits(declaration.started_at), declaration.set, state}, ' ')
+      table.insert(lines, line)
     end
   end
-  save()
+
+  table.sort(lines)
+  return redis.sha1hex(table.concat(lines, '\n'))
 end
 
--- Returns the name of a schedule that is declared, if there is one.
-local function apply_all(sets)
-  local is_done, others = {}, {}
-  -- Only release 4f39bc6 adds schedules that `written` lacks.
-  if has_anonymous or action == 'redo' or not next(known.written) then others = by_kind(redis.call('HGETALL', schedules)).timing end
-  for name in pairs(known.written) do others[name] = true end
-  for _, set in ipairs(sets) do
-    local from = 2
-    while from do
-      -- Quotes within a string are escaped, so this is the end of a message and the start of the next name.
-      local to = string.find(set.json, '}"],"', from + PART_BYTES, true)
-      local definitions, names = decode('{' .. string.sub(set.json, from, to and to + 2 or -2) .. '}') or {}, {}
-      for name in pairs(definitions) do
-        if not is_done[name] then is_done[name], others[name], names[#names + 1] = true, nil, name end
-      end
-      apply(names, definitions, set.since)
-      from = to and to + 4
-      if from then collectgarbage() end
-    end
-  end
-  local names = {}
-  for name in pairs(others) do
-    names[#names + 1] = name
-    if #names == PART then
-      apply(names, {})
-      names = {}
-      collectgarbage()
-    end
-  end
-  apply(names, {})
-  return next(is_done)
+-- Returns the note in the field `applied:`, or nil if there is none or an older release may have written since.
+local function read_applied()
+  local expires_in = tonumber(redis.pcall('PTTL', declarations.key)) or 0
+  local was_written_by_us = expires_in > DECLARATIONS_LAST_MS_IN_9215A0F
+  if not was_written_by_us or group.has_anonymous then return nil end
+  return decode_table(redis.call('HGET', declarations.key, APPLIED_FIELD))
 end
 
-local is_leader = action == 'check' or action == 'redo'
-local has_stored = is_leader and redis.pcall('HGET', schedules, 'stored') == '1'
-local is_ours = (tonumber(redis.pcall('PTTL', declarations)) or 0) > LASTS_IN_9215A0F
-local applied = is_ours and not has_anonymous and decode(redis.call('HGET', declarations, 'applied:'))
-local own = action == 'renew' and redis.call('HGET', declarations, 'instance:' .. caller)
--- The sample shows whether somebody has deleted the schedules.
-applied = applied and action ~= 'redo' and (applied.sample == '' or redis.call('HGET', schedules, 'timing:' .. applied.sample)) and applied
-if applied and (action == 'check' or own) and summarize(applied.ids) == applied.summary then
-  if own then push_pair(added[declarations], 'instance:' .. caller, (renewed(own))) end
-  save()
+-- Whether somebody has deleted the schedules since the declarations were applied. One sample stands for all.
+local function were_schedules_deleted(applied)
+  if applied.sample == '' then return false end
+  return not redis.call('HGET', schedules.key, timing_field(applied.sample))
+end
+
+local has_stored = is_leader and redis.pcall('HGET', schedules.key, MARKER_FIELD) == FLAG_SET
+local applied = read_applied()
+local value_to_renew = action == 'renew' and redis.call('HGET', declarations.key, instance_field(caller))
+if applied and (action == 'redo' or were_schedules_deleted(applied)) then applied = nil end
+
+-- The fast path: the caller declares nothing new, and no instance has come or gone.
+local is_routine = action == 'check' or value_to_renew
+if applied and is_routine and summarize(applied.ids) == applied.summary then
+  if value_to_renew then
+    local declaration = renew_declaration(value_to_renew)
+    push_pair(declarations.to_set, instance_field(caller), pack_declaration(declaration))
+    save_drafts(schedules, declarations)
+  end
   return {applied.at, has_stored}
 end
 
-known = by_kind(redis.call('HGETALL', declarations))
-if not is_leader then
-  local value, set = renewed(known.instance[caller])
-  if set ~= 'stopped' then put(known, 'set', set, declared_json) end
-  put(known, 'instance', caller, value)
+-- Puts the caller's declaration and its set into the draft.
+local function record_caller()
+  local declaration = renew_declaration(declarations.values.instance[caller])
+  if declaration.set ~= STOPPED then put(declarations, 'set', declaration.set, declared_json) end
+  put(declarations, 'instance', caller, pack_declaration(declaration))
 end
+
+-- Forgets the instances that are long gone, and the sets that no remaining instance declares.
+local function forget_gone_instances()
+  local used_sets = {}
+  for id, value in pairs(declarations.values.instance) do
+    local declaration = parse_declaration(value)
+    local remains = declaration and state_of(id, declaration) ~= nil
+    if remains then
+      used_sets[declaration.set] = true
+    else
+      put(declarations, 'instance', id, nil)
+    end
+  end
+
+  for digest in pairs(declarations.values.set) do
+    if not used_sets[digest] then put(declarations, 'set', digest, nil) end
+  end
+end
+
+-- Whether one set wins over another: its instance started later. The digest breaks a tie.
+local function outranks(one, other)
+  if one.started_at ~= other.started_at then return one.started_at > other.started_at end
+  return one.digest > other.digest
+end
+
+-- Returns the sets of the live instances, the winning one first. Each has the latest start of an instance that declares it.
+local function rank_sets()
+  local latest_starts = {}
+  for id, value in pairs(declarations.values.instance) do
+    local declaration = parse_declaration(value)
+    if declaration and is_alive(id, declaration) then
+      latest_starts[declaration.set] = math.max(declaration.started_at, latest_starts[declaration.set] or 0)
+    end
+  end
+
+  local sets = {}
+  for digest, json in pairs(declarations.values.set) do
+    local started_at = latest_starts[digest]
+    if started_at then table.insert(sets, {digest = digest, json = json, started_at = started_at}) end
+  end
+  table.sort(sets, outranks)
+  return sets
+end
+
+-- Returns the options for a pass through all schedules. apply.lua describes them.
+local function new_pass()
+  return {
+    schedules = schedules,
+    declarations = declarations,
+    now = now,
+    has_anonymous = group.has_anonymous,
+    reads_all = action == 'redo' or group.has_anonymous,
+    restamps_all = action == 'redo' or (group.has_anonymous and not is_leader),
+    starting_since = action == 'start' and group.caller_reported_at,
+  }
+end
+
+-- Applies the sets of the live instances, unless `last_note` shows that the same sets were applied in the same order.
+-- Returns the note for the field `applied:`.
+local function apply_if_changed(pass, last_note)
+  local sets = rank_sets()
+  local ranking = ''
+  for _, set in ipairs(sets) do ranking = ranking .. set.digest end
+  if ranking == last_note.ranking then return last_note end
+
+  local sample = apply_sets(pass, sets)
+  return {ranking = ranking, sample = sample, at = digits(micros)}
+end
+
+-- Adds the present instances to the note, and puts it into the field `applied:`, so that later calls can take the fast path.
+-- Returns false if it deletes that field instead.
+local function put_applied(note)
+  note.ids = {}
+  for id in pairs(declarations.values.instance) do table.insert(note.ids, id) end
+
+  -- A queue without schedules gets no key, and an anonymous instance can change a schedule at any time.
+  local is_unused = #note.ids == 0 and not next(declarations.values.written)
+  if is_unused or group.has_anonymous then
+    put(declarations, 'applied', '', nil)
+    return false
+  end
+
+  note.summary = summarize(note.ids)
+  put(declarations, 'applied', '', cjson.encode(note))
+  return true
+end
+
+declarations.values = group_by_kind(redis.call('HGETALL', declarations.key))
+if not is_leader then record_caller() end
+
+local pass = new_pass()
 applied = applied or {sample = '', at = digits(micros)}
 -- When the whole group stops, its schedules stay as they are until the next instance starts.
-if not live or next(live) then
-  local sets, ranking = rank_sets(), ''
-  for _, set in ipairs(sets) do ranking = ranking .. set.set end
-  if ranking ~= applied.ranking then applied = {ranking = ranking, sample = apply_all(sets) or '', at = digits(micros)} end
+local has_group_stopped = group.live and not next(group.live)
+if not has_group_stopped then
+  forget_gone_instances()
+  applied = apply_if_changed(pass, applied)
 end
-save()
-applied.ids = {}
-for id in pairs(known.instance) do table.insert(applied.ids, id) end
--- A queue without schedules gets no key.
-local is_noted = not has_anonymous and (applied.ids[1] or next(known.written))
-applied.summary = is_noted and summarize(applied.ids)
-put(known, 'applied', '', is_noted and cjson.encode(applied) or nil)
-save()
+-- This comes before the note, whose summary reads the declarations from Redis.
+save_drafts(schedules, declarations)
+
+local is_noted = put_applied(applied)
+save_drafts(schedules, declarations)
+
 -- If the user may not publish, the leader finds the change at its next poll.
-if has_changed and not is_leader then redis.pcall('PUBLISH', channel, 'new') end
-return {is_noted and applied.at or false, has_stored}
+if pass.wakes_leader and not is_leader then redis.pcall('PUBLISH', channel, 'new') end
+if not is_noted then return {false, has_stored} end
+return {applied.at or false, has_stored}

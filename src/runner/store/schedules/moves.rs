@@ -13,7 +13,7 @@
 //! A client that fails after its write in step 3 leaves a stale trace. A new schedule of that name would continue from it, and
 //! repeat occurrences. So the removal of a schedule deletes its traces in all queues.
 //!
-//! A trace is `<claim> <done> <version> <paused: 1 or 0> <timing>`.
+//! `fields.lua` has the layouts of a claim and a trace.
 
 use redis::{Value, cmd};
 

@@ -2,9 +2,11 @@
 -- KEYS: stored schedules.
 -- ARGV: name, the task's id.
 -- Returns 1.
+--#include "fields.lua"
 
 local schedules = KEYS[1]
 local name, id = ARGV[1], ARGV[2]
 
-if redis.call('HGET', schedules, 'timing:' .. name) then redis.call('HSET', schedules, 'last:' .. name, id) end
+local exists = redis.call('HGET', schedules, timing_field(name))
+if exists then redis.call('HSET', schedules, last_task_field(name), id) end
 return 1

@@ -4,20 +4,28 @@
 -- Returns a list with the fields and then the name of each schedule; the lowest score in the index; and the last leaders.
 --#include "../../../lua/time.lua"
 --#include "../includes/scores.lua"
+--#include "fields.lua"
 
 local schedules, index = KEYS[1], KEYS[2]
 local from, to, order, limit = unpack(ARGV, 1, 4)
 local bytes_left = tonumber(ARGV[5])
 
+-- Returns the lowest score in the index as text, or false if the index is empty.
+local function read_lowest_score()
+  local score = redis.call('ZRANGE', index, 0, 0, 'WITHSCORES')[2]
+  if not score then return false end
+  return digits(read_score(score))
+end
+
+local names = redis.call('ZRANGE', index, from, to, order, 'LIMIT', 0, limit)
 local rows = {}
-for i, name in ipairs(redis.call('ZRANGE', index, from, to, order, 'LIMIT', 0, limit)) do
-  local row = redis.call('HMGET', schedules, 'timing:' .. name, 'missed:' .. name, 'message:' .. name, 'done:' .. name,
-    'declared:' .. name, 'last:' .. name, 'paused:' .. name)
-  row[8] = name
+for i, name in ipairs(names) do
+  local row, bytes = read_stored_row(schedules, name)
   rows[i] = row
-  bytes_left = bytes_left - #name - #(row[1] or '') - #(row[3] or '')
+  bytes_left = bytes_left - bytes
   if bytes_left <= 0 then break end
 end
 
-local first_score = redis.call('ZRANGE', index, 0, 0, 'WITHSCORES')[2]
-return {rows, first_score and digits(read_score(first_score)) or false, redis.call('HMGET', schedules, 'leaders')[1]}
+local lowest_score = read_lowest_score()
+local leaders = redis.call('HMGET', schedules, LEADERS_FIELD)[1]
+return {rows, lowest_score, leaders}

@@ -5,20 +5,21 @@
 -- Returns how many of them there were; and for a move the trace, which an earlier one may have left.
 --#include "../includes/access.lua"
 --#include "../includes/emptied.lua"
+--#include "fields.lua"
 
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
-local is_awaited = ARGV[1] == '1'
-local mover = ARGV[2] ~= '' and ARGV[2]
-local first_name = ARGV[3]
-local KINDS = {'timing', 'missed', 'message', 'done', 'declared', 'last', 'paused'}
+local is_awaited, mover_claim, first_name = ARGV[1] == '1', ARGV[2], ARGV[3]
+local is_move = mover_claim ~= ''
 
-local function leave_trace(name)
-  local timing, done, version, is_paused, earlier = unpack(redis.call('HMGET', schedules,
-    'timing:' .. name, 'done:' .. name, 'declared:' .. name, 'paused:' .. name, 'trace:' .. name))
-  if not (timing and done and version) then return earlier end
-  local trace = table.concat({mover, done, version, is_paused and '1' or '0', timing}, ' ')
-  redis.call('HSET', schedules, 'trace:' .. name, trace)
-  return trace
+-- Removes a schedule from all three keys, and cancels the claim on its name. Returns whether any key had the schedule.
+local function remove_schedule(name)
+  local was_in_hash = call_or(0, 'HDEL', schedules, fields_of_stored(name)) > 0
+  local was_in_due_index = call_or(0, 'ZREM', due_index, name) > 0
+  local was_in_names = call_or(0, 'ZREM', names, name) > 0
+
+  call_or(0, 'HDEL', schedules, claim_field(name))
+  if not is_move then call_or(0, 'HDEL', schedules, trace_field(name)) end
+  return was_in_hash or was_in_due_index or was_in_names
 end
 
 check_access(due_index, 'ZREM')
@@ -26,18 +27,17 @@ check_access(names, 'ZRANGE')
 -- WAIT covers an earlier attempt only if this connection has written since.
 if is_awaited then check_access(schedules, 'HDEL', 'HSET') end
 
-local trace = mover and leave_trace(first_name)
+local trace = false
+if is_move then trace = leave_trace(schedules, first_name, mover_claim) end
+
 local removed = 0
 for i = 3, #ARGV do
-  local name, fields = ARGV[i], {}
-  for at, kind in ipairs(KINDS) do fields[at] = kind .. ':' .. name end
-  local parts = call_or(0, 'HDEL', schedules, unpack(fields)) + call_or(0, 'ZREM', due_index, name) + call_or(0, 'ZREM', names, name)
-  if parts > 0 then removed = removed + 1 end
-  call_or(0, 'HDEL', schedules, 'claim:' .. name)
-  if not mover then call_or(0, 'HDEL', schedules, 'trace:' .. name) end
+  if remove_schedule(ARGV[i]) then removed = removed + 1 end
 end
-if not call_or({}, 'ZRANGE', due_index, 0, 0)[1] then
-  redis.call('HDEL', declared, 'stored')
-  call_or(0, 'HDEL', schedules, 'leaders')
+
+local is_any_left = call_or({}, 'ZRANGE', due_index, 0, 0)[1]
+if not is_any_left then
+  redis.call('HDEL', declared, MARKER_FIELD)
+  call_or(0, 'HDEL', schedules, LEADERS_FIELD)
 end
 return {removed, trace}

@@ -15,84 +15,157 @@
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
 --#include "../locks/rules.lua"
+--#include "fields.lua"
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
-local declared, stream, are_stored = KEYS[3], KEYS[4], ARGV[5] == '1'
-local schedules, due_index = are_stored and KEYS[5] or declared, are_stored and KEYS[6]
-local queue = {stream = stream, seed = ARGV[4]}
-local next_key, may_write, scores = are_stored and 7 or 5, false, {}
+local queue = {stream = KEYS[4], seed = ARGV[4]}
+local are_stored = ARGV[5] == '1'
+local declared = KEYS[3]
+local schedules = are_stored and KEYS[5] or declared
+local due_index = are_stored and KEYS[6]
+local next_lock_at = are_stored and 7 or 5
+local ARGUMENTS_PER_SCHEDULE = 10
 
-local function is_unchanged(name, version, done_before)
-  if not are_stored then
-    local done, retired = unpack(redis.call('HMGET', schedules, 'done:' .. name, 'retired:' .. name))
-    return done == done_before and not retired
-  end
-  local done, current, paused = unpack(redis.call('HMGET', schedules, 'done:' .. name, 'declared:' .. name, 'paused:' .. name))
-  return done == done_before and current == version and not paused
-end
+local has_checked_write = false
+-- The new score and the name of each stored schedule that has advanced.
+local new_scores = {}
 
--- For a stored schedule: whether an instance declares its name, and otherwise up to when a retired one of that name is done.
-local function read_namesake(name)
-  if not are_stored then return false end
-  local is_declared, done = unpack(redis.call('HMGET', declared, 'declared:' .. name, 'done:' .. name))
-  return is_declared, not is_declared and tonumber(done)
-end
+-- Returns the schedule whose arguments start at this position. If it needs a lock, it gets the next two keys.
+local function read_arguments(at)
+  local schedule = {
+    name = ARGV[at],
+    version = ARGV[at + 1],
+    next_score = ARGV[at + 2],
+    done_before = ARGV[at + 3],
+    done_now = ARGV[at + 4],
+    message = ARGV[at + 5],
+    due_times = ARGV[at + 6],
+  }
 
-local function run(name, version, score, done_before, done_now, message, due_times, lock_value, lasts, waits)
-  local shared_lock, scoped_lock
+  local lock_value = ARGV[at + 7]
   if lock_value ~= '' then
-    shared_lock, scoped_lock = KEYS[next_key], KEYS[next_key + 1]
-    next_key = next_key + 2
+    schedule.lock = {
+      shared_key = KEYS[next_lock_at],
+      scoped_key = KEYS[next_lock_at + 1],
+      value = lock_value,
+      lasts = ARGV[at + 8],
+      is_awaited = ARGV[at + 9] == '1',
+    }
+    next_lock_at = next_lock_at + 2
+  end
+  return schedule
+end
+
+-- Whether a schedule is still as the leader has read it.
+local function is_unchanged(schedule)
+  local name = schedule.name
+  if not are_stored then
+    local done, is_retired = unpack(redis.call('HMGET', schedules, done_field(name), retired_field(name)))
+    return done == schedule.done_before and not is_retired
   end
 
-  local done_field = 'done:' .. name
-  if not is_unchanged(name, version, done_before) then return 'changed' end
-  if not may_write then
-    -- Redis rolls nothing back, so this is tried first with what is there: a missing permission fails here.
-    redis.call('HSET', schedules, done_field, done_before)
-    may_write = true
+  local done, version, is_paused =
+    unpack(redis.call('HMGET', schedules, done_field(name), version_field(name), paused_field(name)))
+  return done == schedule.done_before and version == schedule.version and not is_paused
+end
+
+-- Fails if the user may not record progress, by writing a value that is already there. Redis rolls nothing back, so this has to
+-- come before the first task is added.
+local function check_write(schedule)
+  redis.call('HSET', schedules, done_field(schedule.name), schedule.done_before)
+  has_checked_write = true
+end
+
+-- Records that a schedule is done up to `done_now`, and the id of its latest task if one was added.
+local function advance(schedule, last_id)
+  local name = schedule.name
+  if last_id then
+    redis.call('HSET', schedules, done_field(name), schedule.done_now, last_task_field(name), last_id)
+  else
+    redis.call('HSET', schedules, done_field(name), schedule.done_now)
   end
 
-  -- A stored and a retired schedule of one name share their progress, so that neither repeats an occurrence of the other.
-  local is_overridden, retired_done = read_namesake(name)
-  if retired_done and retired_done > tonumber(done_before) and retired_done <= server_millis() then
-    redis.call('HSET', schedules, done_field, digits(retired_done))
-    return 'changed'
-  end
-  local function advance(...)
-    redis.call('HSET', schedules, done_field, done_now, ...)
-    if retired_done then redis.call('HSET', declared, done_field, done_now) end
-    if are_stored then push_pair(scores, score, name) end
-  end
-  if is_overridden then
-    advance()
+  if schedule.has_retired_namesake then redis.call('HSET', declared, done_field(name), schedule.done_now) end
+  if are_stored then push_pair(new_scores, schedule.next_score, name) end
+end
+
+-- Handles a stored schedule whose name is also in the hash of the declared ones.
+-- Returns 'overridden' or 'changed' if the stored schedule must add no task now, and otherwise nil.
+local function yield_to_namesake(schedule)
+  local name = schedule.name
+  local is_declared, namesake_done = unpack(redis.call('HMGET', declared, declared_field(name), done_field(name)))
+  if is_declared then
+    advance(schedule)
     return 'overridden'
   end
 
-  if shared_lock then
-    local lock = choose_lock(shared_lock, scoped_lock, lock_value)
-    if not lock then
-      if waits ~= '1' then advance() end
-      return 'duplicate'
-    end
-    if lock == scoped_lock then message = with_lock(message, lock) end
-    local taken = redis.pcall('SET', lock, lock_value, 'PX', lasts)
-    if taken.err then return taken end
+  local retired_done = tonumber(namesake_done)
+  if not retired_done then return nil end
+
+  -- A stored and a retired schedule of one name share their progress, so that neither repeats an occurrence of the other.
+  schedule.has_retired_namesake = true
+  local is_behind = tonumber(schedule.done_before) < retired_done
+  if is_behind and retired_done <= server_millis() then
+    redis.call('HSET', schedules, done_field(name), digits(retired_done))
+    return 'changed'
+  end
+  return nil
+end
+
+-- Takes the lock of a schedule's unique task. Returns nil on success, and otherwise 'duplicate' or the server's error.
+local function take_lock(schedule)
+  local lock = schedule.lock
+  local key = choose_lock(lock.shared_key, lock.scoped_key, lock.value)
+  if not key then
+    -- A schedule that does not wait for the lock skips these occurrences.
+    if not lock.is_awaited then advance(schedule) end
+    return 'duplicate'
   end
 
-  local id
-  for due in string.gmatch(due_times, '%d+') do
-    id = try_append(queue, next_id(queue), 'payload', message, 'due', due)
+  -- The message tells the worker which key to release.
+  if key == lock.scoped_key then schedule.message = with_lock(schedule.message, key) end
+  local reply = redis.pcall('SET', key, lock.value, 'PX', lock.lasts)
+  if reply.err then return reply end
+  return nil
+end
+
+-- Adds a task for each due time, and advances the schedule. Returns 'done' or the server's error.
+local function add_tasks(schedule)
+  local last_id
+  for due in string.gmatch(schedule.due_times, '%d+') do
+    local reply = try_append(queue, next_id(queue), 'payload', schedule.message, 'due', due)
     -- If the server refuses any, it refuses the first one, and nothing has been added.
-    if type(id) == 'table' then return id end
+    local is_error = type(reply) == 'table'
+    if is_error then return reply end
+    last_id = reply
   end
-  if id then advance('last:' .. name, id) else advance() end
+
+  advance(schedule, last_id)
   return 'done'
+end
+
+-- Runs one schedule, and returns its result for the reply.
+local function run(schedule)
+  if not is_unchanged(schedule) then return 'changed' end
+  if not has_checked_write then check_write(schedule) end
+
+  if are_stored then
+    local result = yield_to_namesake(schedule)
+    if result then return result end
+  end
+  if schedule.lock then
+    local failure = take_lock(schedule)
+    if failure then return failure end
+  end
+  return add_tasks(schedule)
 end
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local results = {}
-for i = 6, #ARGV, 10 do results[#results + 1] = run(unpack(ARGV, i, i + 9)) end
-call_in_parts('ZADD', due_index, scores)
+for at = 6, #ARGV, ARGUMENTS_PER_SCHEDULE do
+  local schedule = read_arguments(at)
+  results[#results + 1] = run(schedule)
+end
+call_in_parts('ZADD', due_index, new_scores)
 return results

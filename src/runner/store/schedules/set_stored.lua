@@ -7,46 +7,75 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/scores.lua"
+--#include "fields.lua"
 
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
 local name, timing, missed, message = unpack(ARGV, 1, 4)
 local first_due, channel, is_awaited = tonumber(ARGV[5]), ARGV[6], ARGV[7] == '1'
 local continues_from, was_moved, own_claim = tonumber(ARGV[8]), ARGV[9] == '1', ARGV[10]
 
-local is_declared, is_marked = unpack(redis.call('HMGET', declared, 'declared:' .. name, 'stored'))
+-- In these functions, `old` is what `read_stored_schedule` has found under the name.
+
+-- Whether the caller still has its claim. A caller without a claim may only change a schedule that exists.
+local function may_write(old)
+  if own_claim == '' then return old.timing ~= false end
+  return old.claim == own_claim
+end
+
+-- Whether the schedule starts afresh, because it is new here or gets another timing.
+local function restarts(old) return timing ~= old.timing or not old.done end
+
+-- Returns the time after which the occurrences of a restarting schedule count.
+local function start_time(now)
+  if not continues_from then return now end
+  -- The old queue may be on a node whose clock is ahead.
+  if was_moved then return continues_from end
+  return math.min(continues_from, now)
+end
+
+-- Returns the time up to which the schedule counts as done after this change.
+local function choose_done(old, now)
+  if not restarts(old) then return old.done end
+  if was_moved and not old.done then return start_time(now) end
+
+  -- What the leader has done stays done, unless the clock was set back.
+  local already_done = math.min(old.done or now, now)
+  return math.max(start_time(now), already_done)
+end
+
+-- Returns the schedule's score among the due times, which says when the leader looks at it next.
+local function choose_score(old, old_score, now)
+  if old.is_paused then return PAUSED_SCORE end
+  if restarts(old) then return first_due end
+
+  local was_index_lost = not old_score
+  local was_clock_set_back = old.done > now
+  -- The leader then looks at once, and works out the next occurrence.
+  if was_index_lost or was_clock_set_back then return now end
+  return old_score
+end
+
+-- Deletes the claim on the name, if there is one, together with its trace.
+-- A user who may set schedules need not be allowed to delete. The claim then stays until the schedule is removed.
+local function clear_claim(old)
+  if old.claim then redis.pcall('HDEL', schedules, claim_field(name), trace_field(name)) end
+end
+
+local is_declared, has_marker = unpack(redis.call('HMGET', declared, declared_field(name), MARKER_FIELD))
 if is_declared then return false end
 
 local now = server_millis()
-local old_timing, old_missed, old_message, done, version, is_paused, claim = unpack(redis.call('HMGET', schedules,
-  'timing:' .. name, 'missed:' .. name, 'message:' .. name, 'done:' .. name, 'declared:' .. name, 'paused:' .. name, 'claim:' .. name))
-if own_claim ~= '' and claim ~= own_claim then return false end
-if own_claim == '' and not old_timing then return false end
-done, version = tonumber(done), tonumber(version)
-local old_score, is_listed = tonumber(redis.call('ZSCORE', due_index, name)), redis.call('ZSCORE', names, name)
+local old = read_stored_schedule(schedules, name)
+if not may_write(old) then return false end
 
-local score = old_score
-local restarts = timing ~= old_timing or not done
--- The old queue may be on a node whose clock is ahead.
-local start = was_moved and continues_from or math.min(continues_from or now, now)
-if was_moved and not done then
-  done, score = start, first_due
-elseif restarts then
-  -- What the leader has done stays done, unless the clock was set back.
-  done, score = math.max(start, math.min(done or now, now)), first_due
-elseif not score or done > now then
-  -- The index was lost, or the clock was set back. The leader works out what follows.
-  score = now
-end
-if is_paused then score = PAUSED_SCORE end
+local old_score = tonumber(redis.call('ZSCORE', due_index, name))
+local is_listed = redis.call('ZSCORE', names, name)
+local score = choose_score(old, old_score, now)
 
--- A user who may set schedules need not be allowed to delete. The claim then stays until the schedule is removed.
-local function clear_claim()
-  if claim then redis.pcall('HDEL', schedules, 'claim:' .. name, 'trace:' .. name) end
-end
-
-local has_changed = restarts or missed ~= old_missed or message ~= old_message or not version
-if not has_changed and score == old_score and is_listed and is_marked then
-  clear_claim()
+local has_changed = restarts(old) or missed ~= old.missed or message ~= old.message or score ~= old_score
+local is_complete = old.version and is_listed and has_marker
+if is_complete and not has_changed then
+  clear_claim(old)
   -- WAIT covers an earlier attempt only if this connection has written since.
   if is_awaited then check_access(schedules, 'HDEL', 'HSET') end
   return 'set'
@@ -54,12 +83,19 @@ end
 
 local earliest = read_score(redis.call('ZRANGE', due_index, 0, 0, 'WITHSCORES')[2] or 'inf')
 check_memory(due_index)
-redis.call('HSET', declared, 'stored', 1)
-redis.call('HSET', schedules, 'timing:' .. name, timing, 'missed:' .. name, missed, 'message:' .. name, message,
-  'done:' .. name, digits(done), 'declared:' .. name, digits(math.max(now, (version or 0) + 1)))
+
+redis.call('HSET', declared, MARKER_FIELD, FLAG_SET)
+write_stored_schedule(schedules, name, {
+  timing = timing,
+  missed = missed,
+  message = message,
+  done = choose_done(old, now),
+  version = math.max(now, (old.version or 0) + 1),
+})
 redis.call('ZADD', names, 0, name)
 redis.call('ZADD', due_index, digits(score), name)
-clear_claim()
+clear_claim(old)
+
 -- The leader wakes for the earliest score anyway. If the user may not publish, it finds this one at its next poll.
-if score < earliest or not is_marked then redis.pcall('PUBLISH', channel, 'set') end
+if score < earliest or not has_marker then redis.pcall('PUBLISH', channel, 'set') end
 return 'set'

@@ -1,8 +1,6 @@
 //! The schedules that clients have set in one queue. There can be too many to read them all, so they have two indexes.
 //!
-//! - Their hash has the fields of declared schedules, apart from `retired` and `revived`. `declared` is a version: the time
-//!   of the last change, and always larger than the one before.
-//! - During a [move](super::moves), a name also has the fields `claim` and `trace`.
+//! - `fields.lua` describes their hash.
 //! - Its field `leaders` has the tokens of the last leaders that ran them, which those of older releases do not.
 //! - `stored-due` scores each name by when the leader looks at it next. `done` alone decides what is due, so a score that is
 //!   too early only costs a look. `NEVER_DUE_SCORE` and `PAUSED_SCORE` come after all times.
