@@ -18,9 +18,7 @@
 //!   is no evidence against it. Then a line for each of its last six starts: the crashes before it, and its host.
 //!   Kept: as long as a `run` record.
 //!
-//! `outbox` has the undelivered messages by number, as MessagePack: a list of number, kind (`task`, `count`, `mark` or
-//! `unmark`), target, lock and batch, and then the body. After a count, `true` says that the source has no member of a
-//! cancelled batch left. After an `unmark`, a map describes an ended delayed follow-up, whose result the target stores.
+//! `outbox` has the undelivered messages by number. `workflow/outbox.lua` has their layout.
 //!
 //! A batch's id is `batch-<random><group>-<queue of its final task>`. `<group>` is the 32-bit FNV-1a hash of the group's
 //! name in hex. The other parts are in lower-case base32.

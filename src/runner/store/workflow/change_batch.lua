@@ -16,28 +16,48 @@ local other_queues = slice(ARGV, 10)
 
 local endings = open_endings(queue)
 local workflow = endings.workflow()
-local records, batches = workflow.records, workflow.batches
+
+-- Stores the final task of a new batch, and returns that batch.
+local function create_batch(final_task)
+  workflow.records.put('final:' .. id, OPEN_BATCH_LASTS_MS, final_task)
+  return {id = id, added = 0, succeeded = 0, dead = 0, cancelled = 0}
+end
+
+-- Closes a batch to new members. `members` is their number as text, or empty if that is unknown.
+-- A flag that does not apply is nil, so that the batch's JSON leaves it out.
+local function seal_batch(batch, members)
+  batch.is_abandoned = action == 'abandon' or nil
+  batch.members = tonumber(members) or 0
+  -- Members may have been added since the queues reported that they had none left.
+  batch.swept = nil
+  batch.is_uncounted = members == '' or nil
+end
+
+-- Marks a batch as cancelled in every queue. Each then has to report that it is swept, which means that it has no member left.
+local function cancel_batch(batch)
+  batch.swept = {}
+  batch.marked = other_queues
+  batch.is_cancelled = true
+
+  workflow.batches.mark_cancelled(id, channel)
+  for _, other in ipairs(other_queues) do workflow.outbox.send_mark(other, id) end
+end
+
 if action == 'open' then check_memory(queue.cancelled) end
 endings.check()
 workflow.check()
-local batch = batches.load(id)
-if action == 'open' and not batch then
-  batch = {id = id, added = 0, succeeded = 0, dead = 0, cancelled = 0}
-  records.put('final:' .. id, OPEN_BATCH_LASTS_MS, detail)
-end
+
+local batch = workflow.batches.load(id)
+if action == 'open' and not batch then batch = create_batch(detail) end
 if not batch then return 'missing' end
 if batch.is_finished then return 'finished' end
-if (action == 'seal' or action == 'abandon') and not batch.members then
-  batch.members, batch.is_abandoned = tonumber(detail) or 0, action == 'abandon' or nil
-  -- Members may have been added since it was swept.
-  batch.is_uncounted, batch.swept = detail == '' or nil, nil
-end
+
+local is_sealed = batch.members
+if not is_sealed and (action == 'seal' or action == 'abandon') then seal_batch(batch, detail) end
 if action == 'retire' then batch.is_abandoned = true end
-if action == 'cancel' or batch.is_abandoned then
-  batch.is_cancelled, batch.marked, batch.swept = true, other_queues, {}
-  batches.mark_cancelled(id, channel)
-  for _, other in ipairs(other_queues) do workflow.outbox.add('mark', other, id) end
-end
-batches.save(id, batch)
+if action == 'cancel' or batch.is_abandoned then cancel_batch(batch) end
+workflow.batches.save(id, batch)
 endings.commit()
-return action == 'seal' and batch.is_cancelled and not batch.is_finished and 'cancelled' or 'done'
+
+if action == 'seal' and batch.is_cancelled and not batch.is_finished then return 'cancelled' end
+return 'done'

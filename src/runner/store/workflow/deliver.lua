@@ -12,6 +12,7 @@
 --#include "../locks/rules.lua"
 --#include "../settle/end.lua"
 --#include "enqueue.lua"
+--#include "outbox.lua"
 --#include "records.lua"
 --#include "tags.lua"
 
@@ -21,67 +22,133 @@ local messages, lock_keys = slice(ARGV, 10), slice(KEYS, OWN)
 
 local endings = open_endings(queue, lock_keys)
 local workflow = endings.workflow()
-local records, batches = workflow.records, workflow.batches
 endings.check()
 workflow.check()
+
+-- Coalescing has checks too, and so is opened before the first write.
 local coalescing
-for _, message in ipairs(messages) do coalescing = coalescing or may_coalesce(message) and open_coalescing(queue, endings, true) end
-local received = 'received:' .. source
-local before, last = tonumber(records.get(received)) or 0, nil
-
-local function is_cancelled(fields)
-  local tag = tag_of(fields)
-  -- This queue may have been unknown when the batch was cancelled.
-  local batch = cancelled_at_source ~= '' and batch_of(tag)
-  return endings.cancelled_batch(tag) or batch and string.find(cancelled_at_source, batch, 1, true)
-end
-
--- Returns the key of each lock, or 'duplicate', by the position of its message. It is safe to repeat, and so comes first.
-local function take_locks()
-  local taken, at = {}, 1
-  for i, message in ipairs(messages) do
-    local head, body = cmsgpack.unpack(message)
-    local _, value, lasts = unpack(head[4])
-    if value and tonumber(head[1]) > before and not is_cancelled(body) then
-      local lock, is_own = choose_lock(lock_keys[at], lock_keys[at + 1], value)
-      taken[i] = lock and redis.call('SET', lock, value, is_own and 'XX' or 'NX', 'PX', lasts) and lock or 'duplicate'
-    end
-    if value then at = at + 2 end
+for _, packed in ipairs(messages) do
+  if may_coalesce(packed) then
+    coalescing = open_coalescing(queue, endings, true)
+    break
   end
-  return taken
 end
 
-local locks = locking == 'take' and take_locks() or {locking}
+-- This record has the number of the last message that an earlier call has applied.
+local receipt = 'received:' .. source
+local received_before = tonumber(workflow.records.get(receipt)) or 0
 local duplicates = {}
-for i, message in ipairs(messages) do
-  local head, body, extra = cmsgpack.unpack(message)
-  local number, kind, target = tonumber(head[1]), head[2], head[3]
-  if number > before then
-    last = head[1]
-    if kind == 'count' then
-      batches.count(target, body, extra and source, source, number)
-    elseif kind == 'mark' then
-      batches.mark_cancelled(body, channel)
-    elseif kind == 'unmark' then
-      if extra then endings.add(extra) else batches.unmark(body) end
-    else
-      local lock = locks[i] or ''
-      if lock ~= '' and lock ~= 'duplicate' then body[2] = with_lock(body[2], lock) end
-      if lock == 'duplicate' then duplicates[#duplicates + 1] = head[4][1] end
-      if lock == 'duplicate' or is_cancelled(body) then
-        -- Only a delayed one has an id. The lock of a duplicate has another value, and so stays.
-        endings.add({id = string.match(value_of(body, 'retry') or '', '^%S+'), fields = body})
-      else
-        -- A message's number is the time at which it was sent, and a coalescing task's id has to tell that.
-        local is_dated = coalescing_rule(body[#body]) and number < records.micros
-        enqueue(queue, body, coalescing, is_dated and string.format('%s%d', id_at(number, queue.seed)))
+
+-- Whether a task belongs to a batch that is cancelled, in this queue or in the source.
+local function is_cancelled(task)
+  local tag = tag_of(task)
+  if endings.cancelled_batch(tag) then return true end
+
+  -- This queue may have been unknown when the batch was cancelled.
+  if cancelled_at_source == '' then return false end
+  local batch = batch_of(tag)
+  return batch and string.find(cancelled_at_source, batch, 1, true)
+end
+
+-- Takes a lock under one of its two keys. Returns that key, or 'duplicate' if another task holds the lock.
+local function take_lock(lock, shared_key, scoped_key)
+  local key, is_already_ours = choose_lock(shared_key, scoped_key, lock.value)
+  if not key then return 'duplicate' end
+
+  local condition = is_already_ours and 'XX' or 'NX'
+  local is_taken = redis.call('SET', key, lock.value, condition, 'PX', lock.lasts)
+  if not is_taken then return 'duplicate' end
+  return key
+end
+
+-- Takes the locks of the new unique tasks. Returns the key of each lock, or 'duplicate', by the position of its message.
+local function take_locks()
+  local outcomes = {}
+  local key_at = 1
+  for i, packed in ipairs(messages) do
+    local message = parse_outbox_message(packed)
+    local lock = outbox_lock(message)
+    if lock then
+      local is_new = tonumber(message.number) > received_before
+      if is_new and not is_cancelled(message.task) then
+        outcomes[i] = take_lock(lock, lock_keys[key_at], lock_keys[key_at + 1])
       end
+      key_at = key_at + 2
     end
+  end
+  return outcomes
+end
+
+-- Ends a task without enqueuing it. The lock that has made it a duplicate has another value, and so stays.
+local function drop_task(task)
+  -- Only a task that was delayed has an id already.
+  local id = string.match(value_of(task, 'retry') or '', '^%S+')
+  endings.add({id = id, fields = task})
+end
+
+-- Enqueues a task that was sent at this time in Unix µs.
+local function enqueue_sent(task, sent_at)
+  local lanes = task[#task]
+  local id
+  -- The newest of a key's coalescing tasks wins, so the id has to tell when this one was sent, and not when it arrived.
+  if coalescing_rule(lanes) and sent_at < workflow.records.micros then
+    id = string.format('%s%d', id_at(sent_at, queue.seed))
+  end
+  enqueue(queue, task, coalescing, id)
+end
+
+-- Enqueues a message's task, or drops it if it is a duplicate or cancelled.
+-- `lock_outcome` is the key of the lock that the task has taken, 'duplicate', or empty if it has no lock.
+local function deliver_task(message, sent_at, lock_outcome)
+  local task = message.task
+  if lock_outcome == 'duplicate' then
+    local lock = outbox_lock(message)
+    if lock then table.insert(duplicates, lock.name) end
+    drop_task(task)
+    return
+  end
+
+  if lock_outcome ~= '' then
+    -- The value of a task's first field, `payload`, tells the worker which key to release.
+    local PAYLOAD_AT = 2
+    task[PAYLOAD_AT] = with_lock(task[PAYLOAD_AT], lock_outcome)
+  end
+  if is_cancelled(task) then drop_task(task) else enqueue_sent(task, sent_at) end
+end
+
+-- Applies a new message of any kind. Its number is also the time at which it was sent.
+local function apply_message(message, number, lock_outcome)
+  if message.kind == 'task' then
+    deliver_task(message, number, lock_outcome)
+  elseif message.kind == 'count' then
+    local swept_queue = message.is_swept and source
+    workflow.batches.count(message.batch, message.counts, swept_queue, source, number)
+  elseif message.kind == 'mark' then
+    workflow.batches.mark_cancelled(message.batch, channel)
+  elseif message.kind == 'unmark' then
+    workflow.batches.unmark(message.batch)
+  elseif message.kind == 'ending' then
+    endings.add(message.ending)
+  end
+end
+
+-- Taking the locks is safe to repeat, and so comes first.
+local lock_outcomes = {locking}
+if locking == 'take' then lock_outcomes = take_locks() end
+
+local last_applied
+for i, packed in ipairs(messages) do
+  local message = parse_outbox_message(packed)
+  local number = tonumber(message.number)
+  if number > received_before then
+    apply_message(message, number, lock_outcomes[i] or '')
+    last_applied = message.number
   end
 end
 endings.commit()
+
 -- Also after a mere repeat, so that it lasts for as long as the source keeps trying.
-records.put(received, 7 * DAY, last)
-records.commit()
+workflow.records.put(receipt, 7 * DAY, last_applied)
+workflow.records.commit()
 if locking == 'take' then return duplicates end
-return last and 1 or 0
+return last_applied and 1 or 0

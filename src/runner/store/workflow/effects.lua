@@ -8,89 +8,162 @@
 --#include "records.lua"
 --#include "tags.lua"
 
--- What follows from the tasks that end in this script. Nothing is written before `workflow.commit`.
+-- Collects what follows from the tasks that end in this script: their results, and their batches' counts.
+-- Nothing is written before `workflow.commit`.
 local function open_workflow(queue)
   local records = open_records(queue.records, queue.expiries)
   local outbox = open_outbox(queue, records)
   local batches = open_batches(queue, records, outbox)
-  local workflow = {records = records, outbox = outbox, batches = batches, tags = {}, counts = {}, results = {}, expiries = {},
-    runs = {}, swept = {}, elsewhere = {}}
+  local workflow = {
+    records = records,
+    outbox = outbox,
+    batches = batches,
+    -- What to add to the counts of each batch, by its id.
+    counts = {},
+    -- The names of the records about the ended tasks' runs, which are to be deleted.
+    runs = {},
+    -- Whether there is anything to write, apart from those deletions.
+    is_used = false,
+  }
 
-  -- Fails now if `workflow.commit` would.
+  local is_checked = false
+  local parsed_tags = {}
+  local swept_batches = {}
+  -- The delayed follow-ups of other queues that have ended here.
+  local ended_elsewhere = {}
+  -- The results to store, as the two lists that `records.put_all` takes.
+  local result_lifetimes = {}
+  local results = {}
+  -- `queue.results`, once it is decoded: for how many ms to keep a result, by the task's name.
+  local lifetimes_by_name
+
+  -- Fails now if enqueuing a follow-up would. It can have limits, so their keys are checked if any exists.
+  local function check_enqueue()
+    local has_limits = queue.opened_limits
+      or redis.call('EXISTS', queue.limits, queue.lanes, queue.tasks, queue.held, queue.timers, queue.checks) > 0
+    if has_limits then
+      -- This opens them, which the check needs.
+      limits_of(queue)
+      check_limits(queue)
+    else
+      check_append(queue.ended_locks)
+    end
+  end
+
+  -- Fails now if `workflow.commit` would, by trying its commands in ways that change nothing.
   function workflow.check()
-    if workflow.is_checked then return end
+    if is_checked then return end
     check_access(queue.records, 'HDEL', 'HGET', 'HSET')
     check_access(queue.expiries, 'ZREM', 'ZSCORE', 'ZRANGE')
     check_access(queue.outbox, 'ZADD')
     check_access(queue.stream, 'XDEL')
+
+    -- PEXPIRE is tried with the expiry that the key already has.
     local lasts = redis.call('PTTL', queue.records)
-    if lasts ~= -1 then redis.call('PEXPIRE', queue.records, math.max(lasts, 1)) end
+    local never_expires = lasts == -1
+    if not never_expires then redis.call('PEXPIRE', queue.records, math.max(lasts, 1)) end
+
+    -- This tries TIME, and sets `records.micros`.
     records.now()
-    -- A follow-up can have limits.
-    local has_limits = queue.opened_limits
-      or redis.call('EXISTS', queue.limits, queue.lanes, queue.tasks, queue.held, queue.timers, queue.checks) > 0 and limits_of(queue)
-    if has_limits then check_limits(queue) else check_append(queue.ended_locks) end
-    workflow.is_checked = true
+    check_enqueue()
+    is_checked = true
   end
 
-  function workflow.counts_of(batch)
-    workflow.is_used, workflow.counts[batch] = true, workflow.counts[batch] or {}
+  -- Returns the counts that the commit will add to a batch, for the caller to increase.
+  local function counts_of(batch)
+    workflow.is_used = true
+    workflow.counts[batch] = workflow.counts[batch] or {}
     return workflow.counts[batch]
   end
 
-  -- For how many ms to keep a result, and the counts of the batch. Tasks that end together mostly have the same tag.
+  -- Returns what a task's tag says: for how many ms to keep its result (0 if it does not say), and `counts_of` its batch, if any.
   function workflow.parse(tag)
-    if not workflow.tags[tag] then
+    -- Tasks that end together mostly have the same tag.
+    local parsed = parsed_tags[tag]
+    if not parsed then
+      local lasts = tonumber(string.match(tag, '^%d+') or 0)
       local batch = batch_of(tag)
-      workflow.tags[tag] = {tonumber(string.match(tag, '^%d+') or 0), batch and workflow.counts_of(batch)}
+      parsed = {lasts = lasts, counts = batch and counts_of(batch)}
+      parsed_tags[tag] = parsed
     end
-    return unpack(workflow.tags[tag], 1, 2)
+    return parsed.lasts, parsed.counts
   end
 
-  -- The workflows' part of `endings.add`.
-  function workflow.ended(task, has_records)
-    local id, outcome, tag = task.id, task.outcome or 'cancelled', task.tag or ''
-    if has_records and id then push_pair(workflow.runs, 'run:' .. id, 'crashes:' .. id) end
-    if tag == '' and not task.name then return end
-    local lasts, counts = workflow.parse(tag)
-    if counts then counts[outcome] = (counts[outcome] or 0) + 1 end
-    if task.queue then
-      -- Its waiter looks there.
-      workflow.is_used = true
-      local ended = {id = id, tag = digits(lasts), name = task.name, outcome = outcome, detail = task.detail}
-      return table.insert(workflow.elsewhere, {'unmark', task.queue, id, '', {}, ended})
-    end
+  -- Notes a task's result, to keep for `lasts` ms. If that is 0, the queue's options for the task's name decide.
+  local function note_result(task, outcome, lasts)
     if lasts == 0 and task.name and queue.results ~= '' then
-      workflow.kept_for = workflow.kept_for or cjson.decode(queue.results)
-      lasts = workflow.kept_for[task.name] or 0
+      lifetimes_by_name = lifetimes_by_name or cjson.decode(queue.results)
+      lasts = lifetimes_by_name[task.name] or 0
     end
-    if lasts > 0 and id then
+    if lasts <= 0 or not task.id then return end
+
+    local name = 'result:' .. task.id
+    push_pair(results, name, outcome .. ' ' .. (task.detail or ''))
+    push_pair(result_lifetimes, math.min(lasts, 365 * DAY), name)
+    workflow.is_used = true
+  end
+
+  -- Notes that a task has ended: counts it in its batch, and keeps its result. `endings.add` describes `task`.
+  -- If the queue `has_records`, those of the task's run are deleted.
+  function workflow.ended(task, has_records)
+    if has_records and task.id then push_pair(workflow.runs, 'run:' .. task.id, 'crashes:' .. task.id) end
+    local tag = task.tag or ''
+    if tag == '' and not task.name then return end
+
+    local outcome = task.outcome or 'cancelled'
+    local result_lasts, counts = workflow.parse(tag)
+    if counts then counts[outcome] = (counts[outcome] or 0) + 1 end
+
+    if task.queue then
+      -- It is a delayed follow-up for another queue, where its waiter looks for the result. It has just been counted, so the
+      -- tag that goes there names no batch.
+      local ending = {id = task.id, tag = digits(result_lasts), name = task.name, outcome = outcome, detail = task.detail}
+      table.insert(ended_elsewhere, {queue = task.queue, ending = ending})
       workflow.is_used = true
-      local name = 'result:' .. id
-      push_pair(workflow.results, name, outcome .. ' ' .. (task.detail or ''))
-      push_pair(workflow.expiries, math.min(lasts, 365 * DAY), name)
+    else
+      note_result(task, outcome, result_lasts)
     end
   end
 
   -- Tells a cancelled batch that this queue has none of its members left.
   function workflow.report_swept(batch)
-    workflow.counts_of(batch)
-    workflow.swept[batch] = true
+    -- The report travels with the counts, so the batch needs some, even if they are empty.
+    counts_of(batch)
+    swept_batches[batch] = true
   end
 
+  -- Adds the counts to the batches of this queue, and sends the others through the outbox.
+  -- `reserved_numbers` has the numbers for those messages by batch, or is nil.
+  local function write_counts(reserved_numbers)
+    for id, counts in pairs(workflow.counts) do
+      local is_swept = swept_batches[id]
+      local swept_queue = is_swept and batches.OWN_QUEUE
+      local is_in_this_queue = batches.count(id, counts, swept_queue)
+      if not is_in_this_queue then
+        local number = reserved_numbers and reserved_numbers[id]
+        outbox.send_counts(id, counts, is_swept, number)
+      end
+    end
+  end
+
+  -- Writes everything that was noted, and the follow-ups from `open_follow_ups` if there are any.
   function workflow.commit(follow_ups)
     -- Follow-ups are stored before they are counted, or a failure would leave a batch waiting for tasks that do not exist.
-    if follow_ups then follow_ups.enqueue() end
-    local reserved = follow_ups and follow_ups.send()
-    if next(workflow.counts) then save_enqueued(queue) end
-    for id, counts in pairs(workflow.counts) do
-      local is_swept = workflow.swept[id]
-      if not batches.count(id, counts, is_swept and '') then outbox.add('count', id, counts, id, nil, is_swept, reserved and reserved[id]) end
+    local reserved_numbers
+    if follow_ups then
+      follow_ups.enqueue()
+      reserved_numbers = follow_ups.send()
+    end
+    if next(workflow.counts) then
+      save_enqueued(queue)
+      write_counts(reserved_numbers)
     end
     batches.commit()
-    for _, message in ipairs(workflow.elsewhere) do outbox.add(unpack(message)) end
-    if workflow.results[1] then records.put_all(workflow.expiries, workflow.results) end
-    for i = 1, #workflow.results, 2 do records.announce(workflow.results[i]) end
+
+    for _, task in ipairs(ended_elsewhere) do outbox.send_ending(task.queue, task.ending) end
+    if #results > 0 then records.put_all(result_lifetimes, results) end
+    for i = 1, #results, 2 do records.announce(results[i]) end
+
     outbox.commit()
     in_parts(workflow.runs, records.delete)
     records.commit()
