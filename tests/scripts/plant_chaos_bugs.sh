@@ -57,7 +57,7 @@ plant release-after-failed-renewal one_server 'two jobs: (service|consumers)' sr
 plant open-fence one_server 'stale write' src/election/store/redis/scripts/fenced_write.lua \
     'if tonumber(highest) > tonumber(token) then return highest end' ''
 plant retry-frees-its-key one_server 'overtaken task' src/runner/store/limits/rules.lua \
-    '~= ONE_AT_A_TIME then return self.remove(task)' 'then return self.remove(task)'
+    'numbers ~= ONE_AT_A_TIME then' 'numbers then'
 plant hasty-reclaim one_server 'started over' src/runner/store/fetch/reclaim.lua \
     'tonumber(ARGV[3])' 'math.floor(ARGV[3] / 20)'
 plant outage-is-a-crash one_server 'started over' src/runner/store/fetch/reclaim.lua \

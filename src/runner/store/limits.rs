@@ -15,36 +15,22 @@
 //!
 //! Each record is deleted with its last use. Every script is atomic and safe for any instance to run, so none is fenced.
 //!
-//! `rules.lua` has the rules, `line.lua` the lines, `records.lua` the records and `encoding.lua` a lane's stored form.
+//! Start at `rules.lua`. Its parts are `declarations.lua`, `permits.lua`, `pairs.lua`, `line.lua`, `lane_timers.lua` and
+//! `commit.lua`. They work on records in memory, which `records.lua` loads and `writer.lua` saves.
 //!
 //! The last task that a concurrency lane has admitted is the lane's *holder*, if it has no other lane. The lane's record
 //! then names its entry, and `limit-checks` lists the lane instead of the task. So `hand_over.lua` can pass the permit on
 //! in half the time that the rules take, and leaves the new holder's own record stale. Any other script that loads a
 //! holder makes it an ordinary admitted task, as the repair does after a second.
 //!
-//! A task with both keyed limits takes their two permits together, or it would hold back tasks that share only one of its
-//! keys. It waits in the line of whichever is full, and may have to change lines. So that a backlog does not change lines
-//! with it, it first needs a permit of its *pair's* lane, which is a further key of its concurrency limit. That lane takes
-//! the first place among its lanes until it has both permits. A concurrency limit of 1 keeps the order, and so has no pairs.
-//!
 //! A *stray* has the record of a held-back task, but is in no line and no count. Only a script that fails halfway leaves one.
 //! `workflow/enqueue.lua` stores a batch's new tasks that way until the limits commit, each with a check, at which `repair.lua`
 //! moves it to the stream. A stray without a check waits for `reset.lua`.
 //!
-//! `hand_over.lua`, `moved.lua` and `coalesce/swap.lua` decode records by position, as the scripts of release 9215a0f do.
-//!
 //! # Stored forms
 //!
-//! A `<limit>` is the task's name, a tab and a digit: 1 for `concurrency_by` or `coalesce_by`, 2 for `rate_limit_by`, 3 for
-//! `concurrency` and 4 for `rate_limit`. A `<lane>` is a limit followed by a key as a JSON string, with a SHA-1 for
-//! everything beyond 100 characters. `<numbers>` are `<count> <period in µs, or 0> <burst>`.
-//!
-//! - `limits` has JSON for each limit: its `numbers` (empty once removed), their `source`, when it was last `declared`, for
-//!   how many seconds looser declarations have `disputed` it, the counts `waiting`, `admitted` and `users`, its `coalescing`
-//!   times, after a change the cursor `revisit_from`, and what was `refused`; see `coalesce/refusals.rs`.
-//! - A coalescing key's lane also has its quiet time, its postponement and its last run. A coalescing task's record also has
-//!   its open batch, and its order if its id does not give that.
-//! - The scores of `limit-timers` and `limit-checks` are Unix µs. A timer also says when to delete a lane's record.
+//! Each has one file that describes, packs and parses it: `limit_record.lua`, `lane_record.lua`, `task_record.lua`,
+//! `lane_name.lua`, `lane_list.lua` and `scores.lua`.
 //!
 //! A rate's records are deleted once its burst has refilled. A coalescing key's stay until an instance finds that the entries
 //! from before its last run have ended, and that no keyless task needs them; see `coalesce.rs`.

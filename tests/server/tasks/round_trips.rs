@@ -347,8 +347,8 @@ fn one_call_holds_back_several_fetched_tasks() -> TaskResult {
             if fields[i] == 'permit' then lanes = string.match(fields[i + 1], '\n(.*)') end
           end
         end
-        local ARGV = {'1', 'g', '1', '', '', '', cmsgpack.pack(requests)}";
-    let reply = call_script(&server, "limits/start", setup);
+        local ARGV = {'1', 'g', '1', '', '', cmsgpack.pack(requests)}";
+    let reply = call_script(&server, "limits/hold_back", setup);
     assert_eq!(reply.list()[0].list().len(), 3);
     assert_eq!(server.command(&["XLEN", "g:queue"]).int(), 1);
     Ok(())

@@ -1,14 +1,31 @@
--- Sets a lane's quiet time by a rule, for a last dispatch at this time in Unix µs. It ends by `deadline`, which counts from
--- `held_since`. Release e903b6a8 did not store that.
-local function set_quiet_time(lane, rule, dispatched_at)
-  local quiet, at_most = string.match(rule or '0,0', '(%d+),(%d+)')
-  lane.deadline = lane.held_since and lane.held_since + 1000 * at_most or math.min(lane.deadline, dispatched_at + 1000 * at_most)
-  lane.quiet_until = quiet ~= '0' and math.min(dispatched_at + 1000 * quiet, lane.deadline) or nil
+-- A debounced key admits no task until it has had no dispatch for its quiet time, or until its longest wait has passed.
+--#include "../limits/lane_list.lua"
+
+-- Sets a lane's quiet time by its limit's rule, for a last dispatch at this time in Unix µs.
+local function set_quiet_time(lane, dispatched_at)
+  local quiet_ms, longest_ms = read_rule(lane.limit.coalescing)
+  if lane.held_since then
+    lane.deadline = lane.held_since + 1000 * longest_ms
+  else
+    -- Format 4 stored only the deadline, so a new rule can only bring it forward.
+    lane.deadline = math.min(lane.deadline, dispatched_at + 1000 * longest_ms)
+  end
+
+  if quiet_ms == 0 then
+    lane.quiet_until = nil
+  else
+    lane.quiet_until = math.min(dispatched_at + 1000 * quiet_ms, lane.deadline)
+  end
 end
 
 -- Applies a changed rule to a lane whose quiet time has not ended.
 local function correct_quiet_time(limits, lane)
-  local last = lane.quiet_until and lane.quiet_until > limits.now and lane.last and limits.peek(lane.last)
+  local is_quiet = lane.quiet_until and lane.quiet_until > limits.now
+  if not is_quiet then return end
+  local last = lane.last and limits.peek(lane.last)
   if not last then return end
-  set_quiet_time(lane, lane.limit.coalescing, math.min(1000 * string.match(last.first_entry, '%d+') + 1000, limits.now))
+
+  -- An entry's id has its time in whole ms. Rounding up keeps the quiet time from ending early.
+  local dispatched_ms = string.match(last.first_entry, '%d+') + 1
+  set_quiet_time(lane, math.min(1000 * dispatched_ms, limits.now))
 end

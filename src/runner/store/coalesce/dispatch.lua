@@ -20,12 +20,12 @@ if swapped then return swapped end
 --#include "../settle/end.lua"
 --#include "rules.lua"
 
-local MOST_BYTES, endings = BUDGET_BYTES, open_endings(queue)
+local endings = open_endings(queue)
 local coalescing, idempotency = open_coalescing(queue, endings), open_idempotency(sent_keys, sent_window)
 check_memory(queue.held)
 local ids = limits_of(queue).reserve_ids(#sent_tasks)
 for i, task in ipairs(sent_tasks) do
-  if (queue.replaced_bytes or 0) >= MOST_BYTES then
+  if (queue.replaced_bytes or 0) >= BUDGET_BYTES then
     ids[i] = 0
   else
     local first_id = idempotency.first_id(i)

@@ -4,9 +4,10 @@
 -- Returns the time in ms, or nil if the lane has no `place` that the group has yet to reach.
 --#include "../../../lua/time.lua"
 --#include "../includes/ids.lua"
+--#include "../limits/lane_record.lua"
 
 local lanes, name, delivered = KEYS[1], ARGV[1], ARGV[2]
 
--- `place` is the eleventh value of the record; see limits/encoding.lua.
-local place = string.match(redis.call('HGET', lanes, name) or '', '^' .. string.rep('%S* ', 10) .. '(%d+%-%d+)')
-return place and is_before(delivered, place) and math.max(server_millis() - string.match(place, '^%d+'), 0)
+local place = place_in_lane(redis.call('HGET', lanes, name) or '')
+if not place or not is_before(delivered, place) then return false end
+return math.max(server_millis() - time_in_id(place), 0)

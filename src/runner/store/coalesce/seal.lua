@@ -11,12 +11,12 @@
 local queue = new_queue(KEYS, ARGV)
 local batch, members = ARGV[6], slice(ARGV, 7)
 
-local MOST_BYTES, limits = BUDGET_BYTES, used_limits(queue)
+local limits = used_limits(queue)
 if not limits or redis.call('ZSCORE', queue.cancelled, batch) then return #members end
 
 local endings, count = open_endings(queue), 0
 local coalescing = open_coalescing(queue, endings)
-while count < #members and (queue.replaced_bytes or 0) < MOST_BYTES do
+while count < #members and (queue.replaced_bytes or 0) < BUDGET_BYTES do
   count = count + 1
   local task = limits.task(members[count])
   if task and task.open_batch == batch then coalescing.seal(task) end

@@ -1,128 +1,123 @@
 -- A shortcut for the dispatches to a busy key: a new task takes the place of one that waits, and from whose end nothing
--- follows. The rules would have the same result, but here no count changes, and so few records do.
+-- follows. No count changes, and so few records do. The test `tasks::shortcuts` compares the result with the rules', and
+-- lists the few cases in which they differ.
+--
+-- swap_plan.lua has the conditions, and this file the writes. The table `writes` collects the arguments of the commands
+-- that all swaps share.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
---#include "../includes/ids.lua"
+--#include "../includes/index_member.lua"
 --#include "../includes/lists.lua"
---#include "../limits/encoding.lua"
 --#include "../limits/entries.lua"
+--#include "../limits/lane_list.lua"
+--#include "../limits/lane_record.lua"
+--#include "../limits/scores.lua"
+--#include "../limits/task_record.lua"
 --#include "../stats/steps.lua"
---#include "../workflow/tags.lua"
 --#include "debounce.lua"
+--#include "swap_plan.lua"
 
--- Whether the task with these fields has never run, and has no lock, batch or result.
-local function ends_without_effects(id, fields)
-  local is_bare = type(fields) == 'string'
-  return string.find(is_bare and fields or fields[2], '^{"unique":false') and (is_bare or fields[#fields] == id .. ' 0 ' and tag_of(fields) == '')
-end
-
--- The id of the last entry that the group has fetched. Nothing after an error, which the rules will report.
-local function last_delivered(queue)
-  local groups = redis.pcall('XINFO', 'GROUPS', queue.stream)
-  for i = 1, #groups do
-    if value_of(groups[i], 'name') == queue.group then return (value_of(groups[i], 'last-delivered-id')) end
-  end
-  return not groups.err and '0-0'
-end
-
--- Whether the only task in the lane's line can be swapped. If so, it extends the quiet time.
-local function plan_in_line(queue, lane, fields, now)
-  if lane.first ~= lane.last or size_of(fields) > INLINE_BYTES then return false end
-  local _, _, _, _, _, _, old, _, other_lane = cmsgpack.unpack(redis.call('HGET', queue.tasks, lane.first) or '')
-  if not old or type(old) == 'number' or other_lane or not ends_without_effects(lane.first, old) then return false end
-  if not lane.quiet_until then lane.held_since = now end
-  set_quiet_time(lane, lane.limit.coalescing, now)
-  -- The holder's end or the timer will see to it.
-  return lane.admitted > 0 or lane.timer > now
-end
-
--- The id and the size of the holder's entry, if that can be swapped. `line` is its lane's line in a lane list.
-local function plan_in_stream(queue, lane, line, delivered)
-  local entry = lane.entry or lane.latest and (cmsgpack.unpack(redis.call('HGET', queue.tasks, lane.latest) or '') or lane.latest)
-  if lane.admitted ~= 1 or not (entry and delivered) or not is_before(delivered, lane.place or entry) then return nil end
-  local old = redis.call('XRANGE', queue.stream, entry, entry)[1]
-  if old and old[2][4] == entry .. '\n' .. line and ends_without_effects(lane.latest, old[2]) then return entry, size_of(old[2]) end
-end
-
--- Returns the swap for each task that is the last of its key, by position; the last task's lane as it is `stored`; and
--- whether any holder `has_checks` of its own. Nothing if any task needs the rules.
-local function plan_swaps(queue, tasks, now)
-  local prefix, rule, task = string.match(tasks[1][2], '^(coalesce (%S+)\n)1 0 1 ([^\t]*)[^\n]*\n$')
-  if not prefix or tag_of(tasks[1][1]) ~= '' or queue.results ~= '' and cjson.decode(queue.results)[task] then return nil end
-  local swaps, seen, limit, bytes_left, delivered = {}, {}, {coalescing = rule, interval = 0}, BUDGET_BYTES, nil
-  for i = #tasks, 1, -1 do
-    local line = string.sub(tasks[i][2], #prefix + 1)
-    if not seen[line] then
-      local name, entry, size = string.sub(line, #'1 0 1 ' + 1, -2), nil, 0
-      local stored = redis.call('HGET', queue.lanes, name)
-      if not stored then return nil end
-      local lane = decode_lane(stored, limit, now)
-      if not lane.first then
-        delivered = delivered or last_delivered(queue)
-        entry, size = plan_in_stream(queue, lane, line, delivered)
-      end
-      if not (entry or lane.first and plan_in_line(queue, lane, tasks[i][1], now)) or bytes_left <= 0 then return nil end
-      swaps[i], seen[line], bytes_left = {name = name, line = line, lane = lane, entry = entry}, true, bytes_left - size
-      swaps.stored, swaps.has_checks = swaps.stored or stored, swaps.has_checks or entry and not lane.entry
-    end
-  end
-  local declared = redis.call('HGET', queue.limits, task .. '\t1') or ''
-  return string.find(declared, '"coalescing":"' .. rule .. '"', 1, true) and swaps
-end
-
--- Appends a new task with the permit of one lane, and returns its id.
-local function append_holder(queue, id, fields, line)
-  local added = append_admitted(queue, id, id, stored_fields(id, fields), id .. '\n' .. line)
-  if added == id then return id end
-  -- The stream is ahead of the clock, so the permit names the wrong entry.
-  redis.call('XDEL', queue.stream, added)
-  return append_holder(queue, next_id(queue), fields, line)
-end
-
--- Adds tasks of one name and with the same headers, and returns their ids. Returns nothing, without a change, if any of them
--- needs the rules.
-local function swap_tasks(queue, tasks)
-  local now = server_micros()
-  local swaps = plan_swaps(queue, tasks, now)
-  if not swaps then return nil end
+-- Fails now if a write would.
+local function check_swaps(queue, swaps, last_swap)
   -- This changes nothing. It comes first, so that a server that is out of memory refuses the tasks.
-  redis.call('HSET', queue.lanes, swaps[#tasks].name, swaps.stored)
+  redis.call('HSET', queue.lanes, last_swap.name, last_swap.stored)
   check_access(queue.tasks, 'HDEL')
   check_access(queue.stream, 'XDEL')
-  if swaps.has_checks then check_access(queue.checks, 'ZADD', 'ZREM') end
-
-  local ids, deleted, lanes, records, replaced = {}, {}, {}, {}, {}
-  begin_ids(queue, now)
-  for i = 1, #tasks do
-    local id, swap = next_id(queue), swaps[i]
-    local lane = swap and swap.lane
-    if swap and swap.entry then
-      id = append_holder(queue, id, tasks[i][1], swap.line)
-      if not lane.entry then
-        redis.call('ZADD', queue.checks, to_score(now + FIRST_CHECK), swap.name)
-        redis.call('ZREM', queue.checks, lane.latest)
-      end
-      push_pair(records, id, cmsgpack.pack(false, false, 1, nil, nil, nil, nil, swap.name))
-      replaced[#replaced + 1], deleted[#deleted + 1] = lane.latest, swap.entry
-      if lane.latest ~= swap.entry then redis.pcall('ZREM', queue.index, lane.latest .. ' ' .. swap.entry) end
-      lane.entry, lane.latest, lane.place = id, id, lane.place or swap.entry
-    elseif i == 1 or i == #tasks then
-      -- Reserving the first and the last id reserves those in between.
-      id = append(queue, id, 'payload', '')
-      deleted[#deleted + 1] = id
+  for _, swap in pairs(swaps) do
+    local moves_check = swap.is_in_stream and not has_holder(swap.lane)
+    if moves_check then
+      check_access(queue.checks, 'ZADD', 'ZREM')
+      break
     end
-    if swap and not swap.entry then
-      push_pair(records, id, cmsgpack.pack(false, false, 0, nil, nil, nil, stored_fields(id, tasks[i][1]), swap.name))
-      replaced[#replaced + 1], lane.first, lane.last = lane.first, id, id
-    end
-    ids[i] = id
-    if swap then push_pair(lanes, swap.name, encode_lane(lane, now)) end
   end
-  redis.call('HSET', queue.tasks, unpack(records))
-  redis.call('HSET', queue.lanes, unpack(lanes))
-  redis.call('HDEL', queue.tasks, unpack(replaced))
-  redis.call('XDEL', queue.stream, unpack(deleted))
-  pcall(count_dropped, queue.history, 'replaced', string.match(swaps[#tasks].name, '^[^\t]*'), math.floor(now / 1000000), #tasks)
+end
+
+-- Appends a new task with the permit of one lane. Returns its id, which is also that of its entry.
+local function append_holder(queue, fields, lane_name)
+  local id = next_id(queue)
+  local permit = pack_single_permit(id, ONE_AT_A_TIME, lane_name)
+  local added = append_admitted(queue, id, id, stored_fields(id, fields), permit)
+  if added == id then return id end
+  -- The stream is ahead of the clock, so the permit names the wrong entry. The next id follows the stream's, and is accepted.
+  redis.call('XDEL', queue.stream, added)
+  return append_holder(queue, fields, lane_name)
+end
+
+-- Makes a new task the lane's holder, in place of the one in the stream. Returns its id.
+local function swap_in_stream(queue, swap, fields, now, writes)
+  local lane = swap.lane
+  local old_id = lane.latest
+  local id = append_holder(queue, fields, swap.name)
+  if not has_holder(lane) then
+    -- The old task had a check of its own, but a holder is checked under its lane's name.
+    redis.call('ZADD', queue.checks, to_score(now + FIRST_CHECK), swap.name)
+    redis.call('ZREM', queue.checks, old_id)
+  end
+  local may_be_indexed = old_id ~= swap.entry
+  if may_be_indexed then redis.pcall('ZREM', queue.index, index_member(old_id, swap.entry)) end
+
+  lane.entry = id
+  lane.latest = id
+  lane.place = lane.place or swap.entry
+  push_pair(writes.lanes, swap.name, encode_lane(lane, now))
+  push_pair(writes.tasks, id, encode_new_admitted(swap.name))
+  table.insert(writes.deleted_tasks, old_id)
+  table.insert(writes.deleted_entries, swap.entry)
+  return id
+end
+
+-- Puts a new task into the lane's line, in place of the only one there, and extends the quiet time.
+local function swap_in_line(swap, id, fields, now, writes)
+  local lane = swap.lane
+  local old_id = lane.first
+  lane.first = id
+  lane.last = id
+  if not lane.quiet_until then lane.held_since = now end
+  set_quiet_time(lane, now)
+
+  push_pair(writes.lanes, swap.name, encode_lane(lane, now))
+  push_pair(writes.tasks, id, encode_new_held_back(stored_fields(id, fields), swap.name))
+  table.insert(writes.deleted_tasks, old_id)
+end
+
+-- Carries out a plan, and returns the tasks' ids. A task without a swap only gets an id, since a later one replaces it.
+local function write_swaps(queue, tasks, plan)
+  local writes = {tasks = {}, lanes = {}, deleted_tasks = {}, deleted_entries = {}}
+  local ids = {}
+  begin_ids(queue, plan.now)
+  for i = 1, #tasks do
+    local swap, fields = plan.swaps[i], tasks[i][1]
+    if swap and swap.is_in_stream then
+      ids[i] = swap_in_stream(queue, swap, fields, plan.now, writes)
+    else
+      ids[i] = next_id(queue)
+      if i == 1 or i == #tasks then
+        -- An empty entry reserves the id. Reserving the first and the last one reserves those in between.
+        ids[i] = append(queue, ids[i], 'payload', '')
+        table.insert(writes.deleted_entries, ids[i])
+      end
+      if swap then swap_in_line(swap, ids[i], fields, plan.now, writes) end
+    end
+  end
+
+  redis.call('HSET', queue.tasks, unpack(writes.tasks))
+  redis.call('HSET', queue.lanes, unpack(writes.lanes))
+  redis.call('HDEL', queue.tasks, unpack(writes.deleted_tasks))
+  redis.call('XDEL', queue.stream, unpack(writes.deleted_entries))
+  return ids
+end
+
+-- Adds tasks of one name and with the same headers, and returns their ids. Returns nil, without a change, if any of them
+-- needs the rules.
+local function swap_tasks(queue, tasks)
+  local plan = plan_swaps(queue, tasks, server_micros())
+  if not plan then return nil end
+  check_swaps(queue, plan.swaps, plan.swaps[#tasks])
+  local ids = write_swaps(queue, tasks, plan)
+
+  -- Each task has replaced one. The count only informs people, so it may fail.
+  local second = math.floor(plan.now / 1000000)
+  pcall(count_dropped, queue.history, 'replaced', plan.task_name, second, #tasks)
   return ids
 end

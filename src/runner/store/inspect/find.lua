@@ -16,6 +16,7 @@
 --#include "../includes/texts.lua"
 --#include "../limits/records.lua"
 --#include "../limits/row.lua"
+--#include "../limits/task_record.lua"
 
 local place_key, place_index, retries_key, retries_index, limits_key, lanes_key, tasks_key = unpack(KEYS, 1, 7)
 local place, group, from_cursor, wanted, implied_score = unpack(ARGV, 1, 5)
@@ -146,7 +147,7 @@ function find.queue()
 
   local limits = limit_records({limits = limits_key, lanes = lanes_key, tasks = tasks_key})
   local limited = limits.task(wanted)
-  if limited and limited.fields then return limited_row(limits, limited, limits.list_fields(wanted, limited.fields)) end
+  if limited and is_held_back(limited) then return limited_row(limits, limited, limits.list_fields(limited)) end
 
   local admitted_entry = limited and limited.entry
   local row = look_up_entry(stream, place_index, admitted_entry or wanted)

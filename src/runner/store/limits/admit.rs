@@ -18,6 +18,7 @@ use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::{Script, Session, script};
 
 const START: Script = script!("limits/start");
+const HOLD_BACK: Script = script!("limits/hold_back");
 const CHARGE: Script = script!("limits/charge");
 const TIMERS: Script = script!("limits/timers");
 const REPAIR: Script = script!("limits/repair");
@@ -140,8 +141,8 @@ impl LimitStore<'_> {
             values.number(values_to_copy).texts(&added_fields(entry, &keys.group, is_unstarted));
         }
 
-        let mut eval = eval_ending(store, START, &[]);
-        eval.arg("").arg(values.0);
+        let mut eval = eval_ending(store, HOLD_BACK, &[]);
+        eval.arg(values.0);
         let (held_back, timer_micros): (_, Option<u64>) = self.call(&eval, "check tasks against")?;
         Ok(HoldReply { held_back, timer: timer_micros.map(Duration::from_micros) })
     }

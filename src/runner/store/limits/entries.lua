@@ -1,16 +1,15 @@
+-- The entry of an admitted task. Its first field is the message, its second the permit, and its last is `retry`.
 --#include "../includes/append.lua"
---#include "../includes/lists.lua"
+--#include "../includes/retry_field.lua"
+--#include "task_record.lua"
 
--- The fields of a new task as its record has them: the message alone if there are no others.
-local function stored_fields(id, fields)
-  if not fields[3] then return fields[2] end
-  local stored = {unpack(fields)}
-  push_pair(stored, 'retry', id .. ' 0 ')
-  return stored
-end
-
--- Appends a task with such fields and its permit. Other scripts expect the message first and `retry` last.
+-- Appends a task with its permit, and returns the id that the entry has got. `fields` is a list, or only the message.
 local function append_admitted(queue, entry, id, fields, permit)
-  if type(fields) == 'string' then return append(queue, entry, 'payload', fields, 'permit', permit, 'retry', id .. ' 0 ') end
+  if is_message_only(fields) then
+    return append(queue, entry, 'payload', fields, 'permit', permit, 'retry', first_retry_field(id))
+  end
   return append(queue, entry, fields[1], fields[2], 'permit', permit, unpack(fields, 3))
 end
+
+-- Whether an entry's list of fields and values has this permit.
+local function has_permit(fields, permit) return fields[4] == permit end

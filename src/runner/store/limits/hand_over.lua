@@ -1,52 +1,89 @@
---#include "../includes/append.lua"
+-- A shortcut for the most common end of a limited task: the holder of a full lane passes its permit to the first task in the
+-- line, its *successor*. Only the lane's record is rewritten. The test `tasks::shortcuts` compares the result with the rules',
+-- and lists the few cases in which they differ.
+--
+-- A *hand-over* is a table with the lane's `name`, its `limit` and the `tail` of its record; the `holder` that has ended; the
+-- `successor` with its `fields`; and the `next_in_line` after that. Tasks are given by their ids.
 --#include "../includes/lists.lua"
 --#include "entries.lua"
---#include "records.lua"
+--#include "lane_list.lua"
+--#include "lane_record.lua"
+--#include "task_record.lua"
 
--- A shortcut for the most common end of a limited task: the holder of a full lane passes its permit to the first task in
--- the line, which becomes the holder. The rules would have the same result, but here no task's record is rewritten.
--- Takes the lane, the entry and the id of each task that has ended, and appends the ids that it has not handled to `others`.
-local function hand_over(limits, names, entries, ids, others)
-  local queue, find, sub, decode = limits.keys, string.find, string.sub, cmsgpack.unpack
-  local stored = redis.call('HMGET', queue.lanes, unpack(names))
-  -- For each lane: the first task in its line (empty if the shortcut does not apply), the end of its record, and its limit.
-  local firsts, rests, limits_of, limit, limit_name, when_full = {}, {}, {}, nil, nil, nil
+-- Begins a hand-over for the end of this entry, if the lane's stored record allows one. Otherwise returns false.
+local function plan_for_lane(limits, name, stored, ended_entry, ended_id)
+  if not stored then return false end
+  -- A lane that this script has loaded may have changed.
+  if limits.lanes[name] then return false end
+  local holders_entry, first, tail = split_lane(stored)
+  if holders_entry ~= ended_entry then return false end
+
+  local limit = limits.limit_of(name)
+  if limit.coalescing then return false end
+  -- Otherwise the limit has changed, and the end may not make room for exactly one task.
+  if admitted_in_tail(tail) ~= limit.burst then return false end
+  return {name = name, limit = limit, tail = tail, holder = ended_id, successor = first}
+end
+
+-- Returns the possible hand-overs, and appends the ids of the other ended tasks to `others`. It writes nothing to Redis.
+local function plan_hand_overs(limits, names, entries, ids, others)
+  local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(names))
+  local candidates, successors = {}, {}
   for i = 1, #names do
-    -- The record is split without a pattern, which takes much longer.
-    local name, entry, lane = names[i], entries[i], stored[i] or ''
-    local first_end = find(lane, ' ', #entry + 2, true)
-    firsts[i] = ''
-    -- A lane that this script has loaded may have changed.
-    if first_end and find(lane, entry, 1, true) == 1 and find(lane, ' ', 1, true) == #entry + 1 and not limits.lanes[name] then
-      if not (limit and find(name, limit_name, 1, true) == 1) then
-        limit_name = limit_of_lane(name)
-        limit = limits.limit(limit_name)
-        when_full = ' ' .. limit.burst .. ' '
-      end
-      rests[i], limits_of[i] = sub(lane, (find(lane, ' ', first_end + 1, true))), limit
-      if find(rests[i], when_full, 1, true) == 1 and not limit.coalescing then firsts[i] = sub(lane, #entry + 2, first_end - 1) end
-    end
+    local candidate = plan_for_lane(limits, names[i], stored_lanes[i], entries[i], ids[i])
+    candidates[i] = candidate
+    -- An empty id finds no record, as for a lane without a line.
+    successors[i] = candidate and candidate.successor or ''
   end
 
-  local waiting = redis.call('HMGET', queue.tasks, unpack(firsts))
-  local lanes, removed, count, bytes_left = {}, {}, 0, BUDGET_BYTES
+  local stored_successors = redis.call('HMGET', limits.keys.tasks, unpack(successors))
+  local plan = {}
+  local bytes_left = BUDGET_BYTES
   for i = 1, #names do
-    local _, _, _, _, _, second, fields, _, other_lane = decode(waiting[i] or '')
-    if fields and not other_lane and bytes_left > 0 then
-      local name, first, entry = names[i], firsts[i], count == 0 and limits.entry_id() or next_id(queue)
-      if type(fields) == 'number' then
-        bytes_left, removed[#removed + 1], fields = bytes_left - fields, first .. ' ', limits.list_fields(first, fields)
-      end
-      limit, count, removed[#removed + 1] = limits_of[i], count + 1, ids[i]
-      append_admitted(queue, entry, first, fields, entry .. '\n' .. limit.numbers .. ' ' .. name .. '\n')
-      lanes[2 * count - 1], lanes[2 * count] = name, entry .. ' ' .. (second or '') .. ' ' .. first .. rests[i]
-      if not second then limits.listed[name] = false end
-      limit.waiting, limit.users = limit.waiting - 1, limit.users - 1
+    local fields, has_other_lanes, next_in_line = read_waiting_task(stored_successors[i])
+    if fields and not has_other_lanes and bytes_left > 0 then
+      local candidate = candidates[i]
+      candidate.fields = fields
+      candidate.next_in_line = next_in_line
+      plan[#plan + 1] = candidate
+      if is_stored_apart(fields) then bytes_left = bytes_left - size_of_fields(fields) end
     else
       others[#others + 1] = ids[i]
     end
   end
+  return plan
+end
+
+-- Appends each successor to the stream, makes it its lane's holder, and deletes the former holder's record.
+local function write_hand_overs(limits, plan)
+  local queue = limits.keys
+  local lanes, deleted = {}, {}
+  for i = 1, #plan do
+    local step = plan[i]
+    local limit, fields = step.limit, step.fields
+    local entry = limits.entry_id()
+    if is_stored_apart(fields) then
+      fields = load_fields(queue.tasks, step.successor, fields)
+      deleted[#deleted + 1] = apart_name(step.successor)
+    end
+    append_admitted(queue, entry, step.successor, fields, pack_single_permit(entry, limit.numbers, step.name))
+
+    push_pair(lanes, step.name, join_lane(entry, step.next_in_line, step.successor, step.tail))
+    deleted[#deleted + 1] = step.holder
+
+    -- The limits' commit saves these.
+    if not step.next_in_line then limits.held[step.name] = false end
+    limit.waiting = limit.waiting - 1
+    limit.users = limit.users - 1
+  end
   call_in_parts('HSET', queue.lanes, lanes)
-  call_in_parts('HDEL', queue.tasks, removed)
-  limits.has_changed = count > 0
+  call_in_parts('HDEL', queue.tasks, deleted)
+  limits.has_changed = #plan > 0
+end
+
+-- Takes three lists, with the lane, the entry and the id of each task that has ended. It passes on the permits that it can, and
+-- appends the other tasks' ids to `others`, for the rules.
+local function hand_over(limits, names, entries, ids, others)
+  local plan = plan_hand_overs(limits, names, entries, ids, others)
+  write_hand_overs(limits, plan)
 end

@@ -1,66 +1,78 @@
--- Moving fetched tasks out of the stream, into the lines of their limits.
---#include "../includes/lists.lua"
---#include "opened.lua"
+-- Holds back those of some fetched tasks that are new to their limits and have to wait. It leaves the others unchanged.
+-- KEYS: those of `queue`.
+-- ARGV: those of `queue`; then a MessagePack list with, for each task, the list that `read_request` takes.
+-- Returns the positions of the tasks that it has held back, from 0, and the µs until the next timer.
+--#include "../includes/access.lua"
+--#include "../includes/queue.lua"
+--#include "fetched.lua"
+--#include "rules.lua"
+
+local queue = new_queue(KEYS, ARGV)
+local sent_requests = cmsgpack.unpack(ARGV[6])
 
 -- How many records one call reads to find the places of tasks that arrive out of order.
-local MOST_PEEKS = 1000
+local MOST_PEEKS = BUDGET_ENTRIES
 
--- The fields of a held-back task: the first values of its entry without a permit, and then `last_fields`.
-local function held_fields(stored, kept_values, last_fields)
-  local fields = {}
-  for i = 1, kept_values, 2 do
-    if stored[i] ~= 'permit' then push_pair(fields, stored[i], stored[i + 1]) end
-  end
-  for i = 1, #last_fields, 2 do push_pair(fields, last_fields[i], last_fields[i + 1]) end
-  return fields
+check_access(queue.stream, 'XACK')
+local limits = open_limits(queue)
+local has_cancellations = redis.call('EXISTS', queue.cancelled) == 1
+local lanes_by_list = {}
+
+-- Makes a request, as fetched.lua describes it. This script gets only first deliveries.
+local function read_request(values)
+  return {
+    entry = values[1], consumer = values[2], deliveries = 1,
+    id = values[3], batch = values[4], lane_list = values[5],
+    kept_values = values[6], last_fields = values[7],
+  }
 end
 
-local function is_cancelled(queue, id, batch)
-  return redis.call('ZSCORE', queue.cancelled, id) or batch ~= '' and redis.call('ZSCORE', queue.cancelled, batch)
+-- Returns the names of a list's lanes. It declares each list only once.
+local function declare_lanes(list)
+  if not lanes_by_list[list] then lanes_by_list[list] = limits.declare_all(list, 'worker') end
+  return lanes_by_list[list]
 end
 
--- Holds back those of some fetched tasks that are new to their limits and have to wait. It leaves the others unchanged. Each
--- request has the arguments of `hold`. Returns the positions of those that it has held back, from 0.
-local function hold_back_all(queue, requests)
-  local limits, lanes_of, entries, indexed = limits_of(queue), {}, {}, {}
-  local has_cancelled = redis.call('EXISTS', queue.cancelled) == 1
-
-  local function has_to_wait(names)
-    for _, name in ipairs(names) do
-      if not limits.is_free(limits.lane(name)) then return true end
-    end
+local function has_to_wait(lane_names)
+  for _, name in ipairs(lane_names) do
+    if not limits.permits.is_free(limits.lane(name)) then return true end
   end
+  return false
+end
 
-  local function hold(entry, consumer, id, batch, lane_list, kept_values, last_fields)
-    lanes_of[lane_list] = lanes_of[lane_list] or limits.declare_all(lane_list, 'worker')
-    local names = lanes_of[lane_list]
-    if not has_to_wait(names) then return false end
-    -- A worker may have asked for it meanwhile. It has then left the stream, or has a record.
-    local pending = redis.call('XPENDING', queue.stream, queue.group, entry, entry, 1, consumer)[1]
-    if not pending or pending[4] ~= 1 or limits.peek(id) or has_cancelled and is_cancelled(queue, id, batch) then return false end
-    local stored = redis.call('XRANGE', queue.stream, entry, entry)[1]
-    if not stored then return false end
+-- Gives a task to the limits if it has to wait. Returns whether it has done so.
+local function hold_back(request)
+  local lane_names = declare_lanes(request.lane_list)
+  if not has_to_wait(lane_names) then return false end
+  -- A worker may have asked to start it meanwhile. It has then left the stream, or has a record.
+  if not is_still_fetched(queue, request) or limits.peek(request.id) then return false end
+  if has_cancellations and is_cancelled(queue, request) then return false end
+  local fields = fields_to_hold(queue, request)
+  if not fields then return false end
 
-    local task = limits.new_task(id, entry)
-    task.fields = held_fields(stored[2], kept_values, last_fields)
-    limits.set_lanes(task, {unpack(names)})
-    if limits.advance(task) then table.insert(limits.admitted, task) end
-    if task.passed == 0 then limits.lane(task.lanes[1]).just_joined = task end
-    entries[#entries + 1], indexed[#indexed + 1] = entry, id .. ' ' .. entry
-    return true
+  local task = limits.new_task(request.id, request.entry)
+  task.fields = fields
+  limits.permits.set_lanes(task, {unpack(lane_names)})
+  if limits.advance(task) then limits.admit(task) end
+  -- This tells `find_place` where to look first for the next task.
+  if task.passed == 0 then limits.lane(task.lanes[1]).just_joined = task end
+  return true
+end
+
+local held, positions = {}, {}
+for i, values in ipairs(sent_requests) do
+  if limits.peeks >= MOST_PEEKS then break end
+  local request = read_request(values)
+  if hold_back(request) then
+    table.insert(held, request)
+    table.insert(positions, i - 1)
   end
+end
 
-  local held = {}
-  for i, request in ipairs(requests) do
-    if limits.peeks < MOST_PEEKS and hold(unpack(request)) then held[#held + 1] = i - 1 end
-  end
-  if not held[1] then return held end
-
+if #held > 0 then
   -- The commit can take these tasks out of their lines again.
   for _, lane in pairs(limits.lanes) do lane.just_joined = nil end
   limits.commit(true)
-  redis.call('XACK', queue.stream, queue.group, unpack(entries))
-  if queue.deletes then redis.call('XDEL', queue.stream, unpack(entries)) end
-  redis.pcall('ZREM', queue.index, unpack(indexed))
-  return held
+  remove_entries(queue, held)
 end
+return {positions, limits.next_timer()}

@@ -1,59 +1,94 @@
---#include "../includes/ids.lua"
-
 -- A lane's line: its held-back tasks, as a doubly linked list of their records. The first one's `before` is meaningless,
 -- so that taking a task from the front changes no other.
-
--- How many tasks are searched from each end for the place of a task that arrives out of order.
-local REACH = 100
+--#include "../includes/ids.lua"
+--#include "task_record.lua"
 
 local function has_earlier_entry(task, other) return is_before(task.first_entry, other.first_entry) end
 
--- The ids of the two tasks between which this one was dispatched. If those are out of reach, it goes `REACH` places from
--- the back. Coalescing has its own order, and sets the lane's `is_older`.
+-- The id of the task ahead of this one in the line, or false for the first.
+local function id_ahead(lane, task) return task.id ~= lane.first and task.before end
+
+-- Finds a task's place in dispatch order, and returns the ids of its future neighbours, ahead and behind. It searches from
+-- both ends at once. If the place is out of reach, the task goes where the search from the back has stopped.
 local function find_place(limits, lane, task)
-  local front, back, behind = lane.first, lane.last, nil
+  local REACH = 100
+  -- Coalescing has its own order.
   local is_older = lane.is_older or has_earlier_entry
+
   -- Tasks that are held back together are usually neighbours, however many later ones another instance has added.
   local previous = lane.just_joined
-  local following = previous and previous.after and limits.peek(previous.after)
-  if following and is_older(previous, task) and is_older(task, following) then return previous.id, following.id end
-
-  for _ = 1, REACH do
-    local late = back and limits.peek(back)
-    if not late or not is_older(task, late) then break end
-    local early = front and limits.peek(front)
-    if not early then break end
-    if is_older(task, early) then return front ~= lane.first and early.before, front end
-    front, back, behind = early.after, back ~= lane.first and late.before, back
+  if previous and previous.after then
+    local following = limits.peek(previous.after)
+    if following and is_older(previous, task) and is_older(task, following) then return previous.id, following.id end
   end
-  return back, behind
+
+  local front_id, back_id = lane.first, lane.last
+  local behind_back_id = nil
+  for _ = 1, REACH do
+    local back = back_id and limits.peek(back_id)
+    if not back or not is_older(task, back) then break end
+
+    local front = front_id and limits.peek(front_id)
+    if not front then break end
+    if is_older(task, front) then return id_ahead(lane, front), front_id end
+
+    front_id = front.after
+    behind_back_id = back_id
+    back_id = id_ahead(lane, back)
+  end
+  return back_id, behind_back_id
 end
 
-local function connect(limits, lane, before, after)
-  local earlier, later = before and limits.task(before), before and after and limits.task(after)
-  if earlier then earlier.after = after else lane.first = after end
-  if later then later.before = before elseif not after then lane.last = before end
+-- Makes two tasks neighbours. A missing id stands for that end of the line.
+local function connect(limits, lane, ahead_id, behind_id)
+  local ahead = ahead_id and limits.task(ahead_id)
+  if ahead then
+    ahead.after = behind_id
+  else
+    lane.first = behind_id
+  end
+
+  -- A task that becomes the first keeps its `before`, and so need not be loaded.
+  if not behind_id then
+    lane.last = ahead_id
+  elseif ahead_id then
+    local behind = limits.task(behind_id)
+    if behind then behind.before = ahead_id end
+  end
 end
 
--- A task's first lane is in dispatch order. Later ones are in order of arrival, or the oldest key would always go first.
--- With `ahead`, it goes right behind that task.
+-- Adds a task to a line. Its first lane is in dispatch order. In a later one it goes to the back, or the oldest key would
+-- always go first; or, if `ahead` is given, right behind that task.
 local function join_line(limits, lane, task, ahead)
-  local before, after = ahead and ahead.id or lane.last, ahead and ahead.after
-  if task.passed == 0 then before, after = find_place(limits, lane, task) end
-  connect(limits, lane, before, task.id)
-  connect(limits, lane, task.id, after)
+  local ahead_id, behind_id
+  if task.passed == 0 then
+    ahead_id, behind_id = find_place(limits, lane, task)
+  elseif ahead then
+    ahead_id, behind_id = ahead.id, ahead.after
+  else
+    ahead_id = lane.last
+  end
+  connect(limits, lane, ahead_id, task.id)
+  connect(limits, lane, task.id, behind_id)
   lane.limit.waiting = lane.limit.waiting + 1
 end
 
--- Whether a task's record says that it is held back, although its line does not have it. A failed script can leave one.
-local function is_stray(limits, task)
-  local held_by = task.fields and task.lanes[task.passed + 1]
-  if not held_by or limits.lane(held_by).first == task.id then return false end
-  local earlier = task.before and limits.task(task.before)
-  return not (earlier and earlier.after == task.id)
+local function leave_line(limits, lane, task)
+  connect(limits, lane, id_ahead(lane, task), task.after)
+  task.before = nil
+  task.after = nil
+  lane.limit.waiting = math.max(lane.limit.waiting - 1, 0)
 end
 
-local function leave_line(limits, lane, task)
-  connect(limits, lane, lane.first ~= task.id and task.before, task.after)
-  task.before, task.after, lane.limit.waiting = nil, nil, math.max(lane.limit.waiting - 1, 0)
+-- Whether a task's record says that it waits in a line, namely that of its `next_lane`.
+local function is_waiting(task) return is_held_back(task) and next_lane(task) ~= nil end
+
+-- Whether a task's record says that it waits, although the line does not have it. A failed script can leave one.
+local function is_stray(limits, task)
+  if not is_waiting(task) then return false end
+  if limits.lane(next_lane(task)).first == task.id then return false end
+
+  local ahead = task.before and limits.task(task.before)
+  local is_linked = ahead and ahead.after == task.id
+  return not is_linked
 end

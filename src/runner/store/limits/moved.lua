@@ -1,6 +1,8 @@
--- Records the new entry of a retried task, if it has kept a permit. The entry comes first in its record.
+--#include "task_record.lua"
+
+-- Records the new entry of a retried task, if it has kept a permit. After a failure here, repair.lua finds the entry.
 local function record_entry(tasks, id, entry)
   local stored = redis.pcall('HGET', tasks, id)
   if type(stored) ~= 'string' then return end
-  redis.pcall('HSET', tasks, id, cmsgpack.pack(entry) .. string.sub(stored, cmsgpack.unpack_one(stored) + 1))
+  redis.pcall('HSET', tasks, id, with_entry(stored, entry))
 end

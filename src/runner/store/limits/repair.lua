@@ -8,12 +8,16 @@
 --#include "../includes/append.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/retry_member.lua"
 --#include "../includes/scores.lua"
 --#include "../includes/streams.lua"
+--#include "lane_name.lua"
+--#include "lane_record.lua"
 --#include "line.lua"
---#include "records.lua"
 --#include "reset.lua"
 --#include "rules.lua"
+--#include "scores.lua"
+--#include "task_record.lua"
 
 local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
@@ -21,109 +25,166 @@ local queue = {
 }
 local retries, group, saved_search = KEYS[8], ARGV[2], ARGV[3]
 
-local stream, limits = queue_stream(queue.stream, group), open_limits(queue)
+local stream = queue_stream(queue.stream, group)
+local limits = open_limits(queue)
 if is_stranded(queue) then
   local is_empty = redis.call('EXISTS', retries) == 0 and not redis.call('XRANGE', stream.key, stream.start(), '+', 'COUNT', 1)[1]
   local moved = reset_limits(queue, limits, is_empty)
   if moved then return moved end
 end
 
-local now, STEP, LONGEST_PAUSE = limits.now, 500, 60000000
--- `missing` has the last known entry of each task that is searched for.
-local search = saved_search ~= '' and cmsgpack.unpack(saved_search) or {missing = {}, pass = 1, rank = -1}
-local missing, strays, bytes_left = search.missing, {}, BUDGET_BYTES
+-- The longest time between two checks of a task, in µs.
+local LONGEST_PAUSE = 60000000
 
-local function age_of(entry) return math.abs(now - 1000 * string.match(entry, '%d+')) end
+-- The state of a search:
+--   missing    by id, the last known entry of each task that is searched for
+--   pass       the number of the present pass; see `passes`
+--   rank       the next retry to read, counted from the end
+--   after      the entry after which to read the stream
+local is_new_search = saved_search == ''
+local search = is_new_search and {missing = {}, pass = 1, rank = -1} or cmsgpack.unpack(saved_search)
+local missing = search.missing
+-- The list of fields of each stray that was found.
+local strays = {}
+local bytes_left = BUDGET_BYTES
+local now = limits.now
 
+-- An entry's age in µs.
+local function age_of(entry)
+  local added_at_ms = string.match(entry, '%d+')
+  return math.abs(now - 1000 * added_at_ms)
+end
+
+-- Whether a consumer has this entry, or it still waits in the stream.
+local function is_unfinished(entry)
+  local pending = stream.open(entry)
+  if not pending then return false end
+  local is_delivered = pending[1] ~= nil
+  if is_delivered then return true end
+
+  local stored = redis.call('XRANGE', stream.key, entry, entry)[1]
+  if not stored then return false end
+  bytes_left = bytes_left - size_of(stored[2])
+  return true
+end
+
+-- Adds a task to the search. A new entry of it can only come after its last known one.
+local function search_for(task)
+  missing[task.id] = task.entry
+  if not search.after or is_before(task.entry, search.after) then search.after = task.entry end
+end
+
+-- Runs a task's check: it is a stray, needs no check, is where its record says, or has to be searched for.
 local function check_task(id)
   local task = limits.task(id)
   if task and is_stray(limits, task) then
     local fields = limits.remove(task)
-    strays[#strays + 1], bytes_left = fields, bytes_left - size_of(fields)
-    return
-  end
-  if not task or task.fields then
+    table.insert(strays, fields)
+    bytes_left = bytes_left - size_of(fields)
+  elseif not task or is_held_back(task) then
     limits.checks[id] = false
-    return
-  end
-  local pending = stream.open(task.entry)
-  local waiting = pending and not pending[1] and redis.call('XRANGE', stream.key, task.entry, task.entry)[1]
-  if waiting or pending and pending[1] then
-    limits.check_after(task, now + math.min(age_of(task.entry) / 2, LONGEST_PAUSE))
+  elseif is_unfinished(task.entry) then
+    local pause = math.min(age_of(task.entry) / 2, LONGEST_PAUSE)
+    limits.check_after(task, now + pause)
   else
-    missing[id] = task.entry
-    if not search.after or is_before(task.entry, search.after) then search.after = task.entry end
+    search_for(task)
   end
-  bytes_left = bytes_left - size_of(waiting and waiting[2] or {})
 end
 
 -- A holder is checked under its lane's name, which stays listed while the permit passes from task to task.
 local function check_holder(lane)
-  local is_new = lane.entry and age_of(lane.entry) < FIRST_CHECK
-  limits.checks[lane.name] = is_new and limits.first_check or false
-  if lane.entry and not is_new then check_task(lane.latest) end
+  local is_too_early = has_holder(lane) and age_of(lane.entry) < FIRST_CHECK
+  if is_too_early then
+    limits.checks[lane.name] = limits.first_check
+    return
+  end
+  limits.checks[lane.name] = false
+  if has_holder(lane) then check_task(lane.latest) end
 end
 
-if saved_search == '' then
-  for _, name in ipairs(redis.call('ZRANGE', limits.keys.checks, '-inf', to_score(now), 'BYSCORE', 'LIMIT', 0, STEP)) do
-    -- A lane's name has a tab, and an id has none.
-    if string.find(name, '\t', 1, true) then check_holder(limits.lane(name)) else check_task(name) end
+local function run_due_checks()
+  local due = redis.call('ZRANGE', queue.checks, '-inf', to_score(now), 'BYSCORE', 'LIMIT', 0, BUDGET_TASKS)
+  for _, member in ipairs(due) do
+    if is_lane_name(member) then check_holder(limits.lane(member)) else check_task(member) end
     if bytes_left <= 0 then break end
   end
 end
-for id, entry in pairs(missing) do
-  local task = limits.task(id)
-  -- An instance of this version has seen it since the last step.
-  if not task or task.fields or task.entry ~= entry then missing[id] = nil end
-end
 
--- Both return whether they have reached the end. This one goes backwards, since due tasks leave at the front.
+-- Searches a part of the retries, and returns whether it has reached the end. It goes backwards, since due tasks leave at the front.
 local function scan_retries()
-  for _ = 1, STEP do
+  for _ = 1, BUDGET_TASKS do
     local member, due = unpack(redis.call('ZRANGE', retries, search.rank, search.rank, 'WITHSCORES'))
     if not member then
+      -- The next pass starts at the back again.
       search.rank = -1
       return true
     end
-    local is_ours, _, id = pcall(cmsgpack.unpack_one, member)
-    if is_ours and missing[id] then
+
+    local id = id_in_retry_member(member)
+    if missing[id] then
+      -- It has started and failed on an instance that has recorded neither.
       missing[id] = nil
-      limits.start(limits.task(id))
+      limits.permits.charge(limits.task(id))
       limits.task_failed(id, math.max(read_score(due), now / 1000))
     end
-    search.rank, bytes_left = search.rank - 1, bytes_left - #member
-    if bytes_left <= 0 then return false end
+
+    search.rank = search.rank - 1
+    bytes_left = bytes_left - #member
+    if bytes_left <= 0 then break end
   end
+  return false
 end
 
+-- If this entry is unfinished and has a missing task, records it as that task's entry.
+local function examine_entry(entry, fields)
+  local id, is_ours = stream.task(entry, fields)
+  if not (is_ours and missing[id] and stream.open(entry)) then return end
+  missing[id] = nil
+  local task = limits.task(id)
+  task.entry = entry
+  limits.check_after(task, now)
+end
+
+-- Searches a part of the stream, and returns whether it has reached the end.
 local function scan_stream()
-  local start = stream.start()
-  local from = is_before(search.after, start) and start or '(' .. search.after
-  local last, has_more = walk_stream('XRANGE', stream.key, from, '+', 4 * STEP, function(entry, fields)
-    local id, is_ours = stream.task(entry, fields)
-    if is_ours and missing[id] and stream.open(entry) then
-      missing[id], limits.task(id).entry = nil, entry
-      limits.check_after(limits.task(id), now)
-    end
-  end)
+  local first_unfinished = stream.start()
+  local from = '(' .. search.after
+  if is_before(search.after, first_unfinished) then from = first_unfinished end
+
+  local last, has_more = walk_stream('XRANGE', stream.key, from, '+', 2 * BUDGET_ENTRIES, examine_entry)
   search.after = last or search.after
   return not has_more
 end
 
+if is_new_search then run_due_checks() end
+for id, entry in pairs(missing) do
+  local task = limits.admitted_task(id)
+  -- An instance of this version has seen it since the last step.
+  if not task or task.entry ~= entry then missing[id] = nil end
+end
+
 -- A task can move between two steps, so a search looks at both places twice.
 local passes = {scan_retries, scan_stream, scan_retries, scan_stream}
-while next(missing) and passes[search.pass] and passes[search.pass]() do search.pass = search.pass + 1 end
+while next(missing) and search.pass <= #passes do
+  local has_reached_end = passes[search.pass]()
+  if not has_reached_end then break end
+  search.pass = search.pass + 1
+end
+local is_search_over = search.pass > #passes
+
 for id in pairs(missing) do
-  if passes[search.pass] then
-    -- This keeps other instances from starting the same search.
-    limits.check_after(limits.task(id), now)
-  else
-    limits.start(limits.task(id))
+  local task = limits.task(id)
+  if is_search_over then
+    limits.permits.charge(task)
     limits.task_ended(id)
+  else
+    -- This keeps other instances from starting the same search.
+    limits.check_after(task, now)
   end
 end
+
 limits.check_access()
 for _, fields in ipairs(strays) do append(queue, next_id(queue), unpack(fields)) end
 limits.commit(true)
 if not next(missing) then return false end
-return passes[search.pass] and cmsgpack.pack(search) or ''
+return is_search_over and '' or cmsgpack.pack(search)

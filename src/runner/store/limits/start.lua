@@ -1,11 +1,7 @@
--- Decides whether a fetched task may start. If not, it moves the task out of the stream.
+-- Decides whether a fetched task may start. If it has to wait, this moves it out of the stream.
 -- KEYS: those of `queue`.
--- ARGV: those of `queue`; then the entry's id, consumer and number of deliveries, the task's id, whether it had run or was refused
--- before its first entry (1 or 0), whether it may have started without a charge (1 or 0), whether it keeps crashing (1 or 0),
--- whether a start is charged (1 or 0), its batch (or nothing), its lane list, how many of the entry's values it keeps for life,
--- the id of its first entry, then the fields and values that follow the kept ones. Its first entry is this one, unless it is keyless.
+-- ARGV: those of `queue`; then those of `request`, with 1 or 0 for each flag. fetched.lua explains those without a comment.
 -- Returns the name of an `Admission`, and the µs until the next timer.
--- If the entry's id is empty, only a MessagePack list for `hold_back_all` follows, whose result replaces the `Admission`.
 --#include "../coalesce/key.lua"
 --#include "../coalesce/order.lua"
 --#include "../coalesce/rules.lua"
@@ -13,86 +9,131 @@
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
 --#include "../settle/end.lua"
---#include "hold_back.lua"
+--#include "fetched.lua"
+--#include "lane_list.lua"
+--#include "lane_name.lua"
 --#include "opened.lua"
---#include "records.lua"
+--#include "task_record.lua"
 
 local queue = new_queue(KEYS, ARGV)
-local packed_requests = ARGV[6] == '' and ARGV[7]
-local entry, consumer, deliveries = ARGV[6], ARGV[7], tonumber(ARGV[8] or 0)
-local id, has_come_back, may_be_uncharged, keeps_crashing = ARGV[9], ARGV[10] == '1', ARGV[11] == '1', ARGV[12] == '1'
-local is_charged, batch, lane_list, kept_values = ARGV[13] == '1', ARGV[14], ARGV[15], tonumber(ARGV[16] or 0)
--- The first entry comes from the task's stored counts, so it may be malformed. This entry then takes its place.
-local first_entry, last_fields = string.match(ARGV[17] or '', '^%d+%-%d+$') or entry, slice(ARGV, 18)
+local request = {
+  entry = ARGV[6], consumer = ARGV[7], deliveries = tonumber(ARGV[8]), id = ARGV[9],
+  -- It had run, or was refused, before its first entry.
+  has_come_back = ARGV[10] == '1',
+  -- An earlier delivery may have started it, and crashed before that was charged.
+  may_be_uncharged = ARGV[11] == '1',
+  keeps_crashing = ARGV[12] == '1',
+  -- A start now counts against its rate limits.
+  is_charged = ARGV[13] == '1',
+  batch = ARGV[14], lane_list = ARGV[15], kept_values = tonumber(ARGV[16]),
+  -- This is its present entry, unless the task is keyless. It then comes from the stored counts, and may be malformed.
+  first_entry = string.match(ARGV[17], '^%d+%-%d+$') or ARGV[6],
+  last_fields = slice(ARGV, 18),
+}
 
-local stream, group, deletes = queue.stream, queue.group, queue.deletes
-check_access(stream, 'XACK')
-if packed_requests then
-  local held = hold_back_all(queue, cmsgpack.unpack(packed_requests))
-  return {held, limits_of(queue).next_timer()}
-end
-
-local pending = redis.call('XPENDING', stream, group, entry, entry, 1, consumer)[1]
-if not pending or pending[4] ~= deliveries then return {'gone', false} end
-if is_cancelled(queue, id, batch) then return {'cancelled', false} end
+check_access(queue.stream, 'XACK')
+if not is_still_fetched(queue, request) then return {'gone', false} end
+if is_cancelled(queue, request) then return {'cancelled', false} end
 
 local limits = limits_of(queue)
-local rule = not limits.task(id) and coalescing_rule(lane_list)
-local task = limits.task(id) or limits.new_task(id, entry, first_entry)
-local function is_open(other)
-  return redis.call('XPENDING', stream, group, other, other, 1)[1]
-    or deletes and redis.call('XRANGE', stream, '(' .. entry, other, 'COUNT', 1)[1] and redis.call('XRANGE', stream, other, other)[1]
+local permits = limits.permits
+
+-- Whether the task's record names another copy that will still run: one that is held back, fetched, or later in the stream.
+local function has_other_copy(task)
+  if is_held_back(task) then return true end
+  local other = task.entry
+  if other == request.entry then return false end
+  if redis.call('XPENDING', queue.stream, queue.group, other, other, 1)[1] then return true end
+
+  -- In a stream that keeps finished entries, finding the other one proves nothing.
+  if not queue.deletes then return false end
+  local has_later_entry = redis.call('XRANGE', queue.stream, '(' .. request.entry, other, 'COUNT', 1)[1]
+  return has_later_entry and redis.call('XRANGE', queue.stream, other, other)[1]
 end
-if task.fields or task.entry ~= entry and is_open(task.entry) then return {'duplicate', false} end
 
--- A task that keeps crashing gives way to a later one of its key, like a task that has failed.
-local crashing_lane = keeps_crashing and task.passed > 0 and coalescing_lane(limits, id)
-if crashing_lane and is_superseded(task, line_of_key(limits, crashing_lane)) then return {'replaced', false} end
-
-task.entry = entry
-if may_be_uncharged then limits.start(task) end
-
--- This instance's keys replace the stored ones. Limits that it does not know still apply.
-local by_position, names = {}, {}
-for _, list in ipairs({task.lanes, limits.declare_all(lane_list, 'worker')}) do
-  for _, name in ipairs(list) do by_position[select(2, limit_of_lane(name))] = split_pair(name) or name end
+-- Whether the task has its coalescing key's permit, and a newer task waits for that key.
+local function has_newer_rival(task)
+  if task.passed == 0 then return false end
+  local lane = coalescing_lane(limits, task.id)
+  return lane and is_superseded(task, line_of_key(limits, lane))
 end
-for position = 1, 4 do names[#names + 1] = by_position[position] end
-if #names == 0 then return {'run', false} end
 
--- A permit is void if the key has changed, the limit was lowered, or an earlier start has used it.
-local function is_valid(i)
-  if i > task.passed or names[i] ~= task.lanes[i] then return false end
-  local lane = limits.lane(names[i])
-  if not is_rate(lane) then return lane.admitted <= lane.limit.burst end
-  return not task.has_started and limits.allowance(lane) >= 1
+-- Returns the lanes that apply now, in order. This instance's keys replace the stored ones, but limits that it lacks stay.
+local function merge_lanes(stored_names, declared_names)
+  local by_position = {}
+  for _, name in ipairs(stored_names) do
+    -- A pair's lane stands for the first of its two lanes.
+    by_position[position_of_lane(name)] = split_pair(name) or name
+  end
+  for _, name in ipairs(declared_names) do by_position[position_of_lane(name)] = name end
+
+  local names = {}
+  for position = 1, LAST_POSITION do
+    if by_position[position] then table.insert(names, by_position[position]) end
+  end
+  return names
 end
-local valid = 0
-while is_valid(valid + 1) do valid = valid + 1 end
-limits.rewind(task, valid)
-limits.set_lanes(task, names)
-local endings = rule and open_endings(queue)
-if rule and has_come_back then task.order = fallback_order(id) end
--- It is due, or somebody has asked for its retry.
-if valid > 0 then limits.lane(names[1]).postponed_until = nil end
-local may_run
-if rule then may_run = open_coalescing(queue, endings).enter(task, batch ~= '' and batch) else may_run = limits.advance(task) end
-if may_run == nil then return {'replaced', false} end
-local function commit() if rule then endings.commit() else limits.commit(true) end end
-if may_run then
-  if is_charged then limits.start(task) end
-  limits.check_after(task, limits.now)
+
+-- A permit is void if its limit was lowered, or if an earlier start has used it.
+local function is_valid_permit(task, lane)
+  if is_rate(lane) then return not task.has_started and permits.allowance(lane) >= 1 end
+  return lane.admitted <= lane.limit.burst
+end
+
+-- Gives the task these lanes. It keeps its permits up to the first that is void, or whose key has changed.
+local function update_lanes(task, names)
+  local kept = 0
+  for i = 1, task.passed do
+    if names[i] ~= task.lanes[i] or not is_valid_permit(task, limits.lane(names[i])) then break end
+    kept = i
+  end
+  permits.release(task, kept)
+  permits.set_lanes(task, names)
+  -- If it had postponed its key, it is due now, or somebody has asked for its retry.
+  if kept > 0 then limits.lane(names[1]).postponed_until = nil end
+end
+
+-- Lets the task run or holds it back, saves that with `commit`, and returns the script's reply.
+local function finish(task, may_run, commit)
+  if may_run then
+    if request.is_charged then permits.charge(task) end
+    limits.check_after(task, limits.now)
+    commit()
+    return {'run', limits.next_timer()}
+  end
+
+  local fields = fields_to_hold(queue, request)
+  -- Whoever reclaims a deleted entry reports it.
+  if not fields then return {'gone', false} end
+  task.fields = fields
+  limits.checks[task.id] = false
   commit()
-  return {'run', limits.next_timer()}
+  remove_entries(queue, {request})
+  return {'gone', limits.next_timer()}
 end
 
-local stored = redis.call('XRANGE', stream, entry, entry)[1]
--- Whoever reclaims a deleted entry reports it.
-if not stored then return {'gone', false} end
-task.fields = held_fields(stored[2], kept_values, last_fields)
-limits.checks[id] = false
-commit()
-redis.call('XACK', stream, group, entry)
-if deletes then redis.call('XDEL', stream, entry) end
-redis.pcall('ZREM', queue.index, id .. ' ' .. entry)
-return {'gone', limits.next_timer()}
+-- Decides for a coalescing task that is new to its key. It may end older tasks, or be outdated itself.
+local function enter_key(task)
+  local endings = open_endings(queue)
+  if request.has_come_back then task.order = fallback_order(task.id) end
+  local batch = request.batch ~= '' and request.batch
+  local outcome = open_coalescing(queue, endings).enter(task, batch)
+  if outcome == 'outdated' then return {'replaced', false} end
+  return finish(task, outcome == 'passed', endings.commit)
+end
+
+local task = limits.task(request.id)
+local is_new = not task
+if is_new then task = limits.new_task(request.id, request.entry, request.first_entry) end
+if has_other_copy(task) then return {'duplicate', false} end
+-- A task that keeps crashing gives way, like a task that has failed.
+if request.keeps_crashing and has_newer_rival(task) then return {'replaced', false} end
+
+task.entry = request.entry
+if request.may_be_uncharged then permits.charge(task) end
+local lane_names = merge_lanes(task.lanes, limits.declare_all(request.lane_list, 'worker'))
+if #lane_names == 0 then return {'run', false} end
+update_lanes(task, lane_names)
+
+if is_new and coalescing_rule(request.lane_list) then return enter_key(task) end
+return finish(task, limits.advance(task), function() limits.commit(true) end)

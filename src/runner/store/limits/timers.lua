@@ -7,8 +7,11 @@
 --#include "../coalesce/order.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/streams.lua"
---#include "records.lua"
+--#include "declarations.lua"
+--#include "lane_list.lua"
+--#include "lane_name.lua"
 --#include "rules.lua"
+--#include "scores.lua"
 
 local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
@@ -16,33 +19,67 @@ local queue = {
 }
 local group, json = ARGV[2], ARGV[3]
 
-local limits, MOST = open_limits(queue), 200
-local keys, declared = limits.keys, cjson.decode(json)
-local stored, visited, has_more = redis.call('HGETALL', keys.limits), 0, false
-for i = 1, #stored, 2 do
-  local name = stored[i]
-  local list, limit = declared[string.sub(name, 1, -3)], limits.limit(name)
-  local numbers = list and string.match(list, '(%d+ %d+ %d+) [^\t]*' .. string.sub(name, -2))
-  if list then limits.declare(name, numbers or '', 'worker', coalescing_rule(list)) end
-  while limit.revisit_from and visited < MOST do
-    local lane = redis.call('ZRANGE', keys.held, '(' .. limit.revisit_from, '(' .. name .. '~', 'BYLEX', 'LIMIT', 0, 1)[1]
-    if lane then correct_quiet_time(limits, limits.lane(lane)) end
-    limit.revisit_from, visited = lane, visited + 1
-  end
-  has_more = has_more or limit.revisit_from
+-- How many lanes one call revisits, and how many timers it runs.
+local MOST_LANES = 200
+
+local limits = open_limits(queue)
+local declarations = open_declarations(limits)
+local lists_by_task = cjson.decode(json)
+local revisited = 0
+local oldest_entry
+
+-- Declares what this instance has for a stored limit, if it runs the limit's task.
+local function declare(name)
+  local list = lists_by_task[task_of_lane(name)]
+  if not list then return end
+  declarations.declare({name = name, numbers = numbers_in(list, name), rule = coalescing_rule(list), source = 'worker'})
 end
-local due = redis.call('ZRANGE', keys.timers, '-inf', to_score(limits.now), 'BYSCORE', 'LIMIT', 0, MOST)
-local oldest
+
+-- After a limit has changed, loads its next lanes that have a line. The commit then admits from them and corrects their timers.
+local function revisit(name, limit)
+  while limit.revisit_from and revisited < MOST_LANES do
+    local from, to = '(' .. limit.revisit_from, '(' .. end_of_lanes(name)
+    local lane_name = redis.call('ZRANGE', queue.held, from, to, 'BYLEX', 'LIMIT', 0, 1)[1]
+    if lane_name then correct_quiet_time(limits, limits.lane(lane_name)) end
+    limit.revisit_from = lane_name
+    revisited = revisited + 1
+  end
+end
+
+-- The id of the oldest entry that has not ended, or nil. It is read only once.
+local function oldest_unfinished_id()
+  if not oldest_entry then
+    local start = queue_stream(queue.stream, group).start()
+    oldest_entry = redis.call('XRANGE', queue.stream, start, '+', 'COUNT', 1)[1] or {}
+  end
+  return oldest_entry[1]
+end
+
+-- Whether a task that is older than a coalescing key's last run may still reach that key.
+local function may_get_older_task(lane)
+  local oldest_id = oldest_unfinished_id()
+  local has_entries = oldest_id ~= nil
+  if has_entries and is_before(oldest_id, id_after(lane.ended_at)) then return true end
+  return awaits_keyless(limits, lane, has_entries)
+end
+
+local stored_limits = redis.call('HGETALL', queue.limits)
+local has_more = false
+for i = 1, #stored_limits, 2 do
+  local name = stored_limits[i]
+  local limit = limits.limit(name)
+  declare(name)
+  revisit(name, limit)
+  if limit.revisit_from then has_more = true end
+end
+
+local due = redis.call('ZRANGE', queue.timers, '-inf', to_score(limits.now), 'BYSCORE', 'LIMIT', 0, MOST_LANES)
 for _, name in ipairs(due) do
   local lane = limits.lane(name)
-  -- Set for a lane that has lost its record too, so that its timer is cleared.
+  -- A lane that has lost its record needs this, so that the commit removes its timer.
   lane.timer = limits.now
-  if lane.newest then
-    oldest = oldest or redis.call('XRANGE', queue.stream, queue_stream(queue.stream, group).start(), '+', 'COUNT', 1)[1] or {}
-    -- An entry that was in the stream during the key's last run has not ended.
-    local awaits_entry = oldest[1] and is_before(oldest[1], id_after(lane.ended_at))
-    if not (awaits_entry or awaits_keyless(limits, lane, oldest[1])) then lane.newest = nil end
-  end
+  if lane.newest and not may_get_older_task(lane) then lane.newest = nil end
 end
+
 limits.commit(true)
-return {visited + #due, has_more and 0 or limits.next_timer()}
+return {revisited + #due, has_more and 0 or limits.next_timer()}

@@ -18,7 +18,7 @@
 --#include "../includes/streams.lua"
 --#include "../includes/texts.lua"
 --#include "../limits/opened.lua"
---#include "../limits/records.lua"
+--#include "../limits/task_record.lua"
 --#include "../workflow/lifetimes.lua"
 --#include "../workflow/tags.lua"
 --#include "end.lua"
@@ -99,7 +99,7 @@ end
 -- Finds a task without a search: behind a limit, in the entry that its record or its id names, or through an index.
 local function look_up(wanted)
   local record = used_limits(queue) and queue.opened_limits.task(wanted)
-  if record and record.fields then
+  if record and is_held_back(record) then
     bytes_read = bytes_read + size_of_fields(record.fields)
     return {id = wanted, record = record}
   end
@@ -111,7 +111,7 @@ end
 
 -- The id of the batch of a task from `look_up`, if it is a member of one.
 local function batch_of_task(task)
-  local fields = task.fields or queue.opened_limits.list_fields(task.id, task.record.fields)
+  local fields = task.fields or queue.opened_limits.list_fields(task.record)
   local tag = tag_of(fields)
   return batch_of(tag)
 end

@@ -1,7 +1,7 @@
 -- The part of end.lua for a queue that has limits: it frees permits, and records the runs of coalescing tasks.
 --#include "../coalesce/key.lua"
 --#include "../coalesce/keyless.lua"
---#include "../limits/records.lua"
+--#include "../limits/lane_name.lua"
 
 -- Collects the ending tasks that may have permits. The queue's limits must be open. `dead_keys` is optional.
 local function open_limited_endings(queue, endings, dead_keys)
@@ -33,7 +33,7 @@ local function open_limited_endings(queue, endings, dead_keys)
   -- Notes a task of `endings.add`, whose permits `limited.free_permits` will free.
   function limited.add(task)
     local has_run = task.outcome and task.outcome ~= 'cancelled'
-    local has_plain_limit = task.lane and plain_limit and string.find(task.lane, plain_limit, 1, true) == 1
+    local has_plain_limit = task.lane and plain_limit and is_lane_of(task.lane, plain_limit)
     if has_run and not has_plain_limit then note_run(task) end
 
     if task.lane then

@@ -9,6 +9,7 @@
 -- oldest pending entry, and {consumer, count} for each consumer that holds any.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
+--#include "../limits/lane_list.lua"
 --#include "backlog.lua"
 
 local stream = KEYS[1]
@@ -26,7 +27,7 @@ local function first_pending(...)
 end
 local returned, new = first_pending(returned_to), redis.call('XRANGE', stream, '(' .. counts.delivered, '+', 'COUNT', 1)[1]
 local waiting = returned or new
-local admitted, lane = string.match(new and value_of(new[2], 'permit') or '', '^(%S+)\n1 0 1 ([^\n]+)')
+local admitted, lane = read_exclusive_permit(new and value_of(new[2], 'permit') or '')
 local oldest_pending = first_pending()
 return {counts.open, counts.pending, age(oldest_pending or waiting), counts.has_group, counts.is_estimate,
   counts.returned, age(waiting), counts.unhandled, age(new), returned and returned[3] or false,

@@ -8,7 +8,8 @@
 --#include "../includes/append.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
---#include "../limits/records.lua"
+--#include "../includes/retry_field.lua"
+--#include "../limits/lane_list.lua"
 --#include "../locks/rules.lua"
 --#include "../settle/end.lua"
 --#include "enqueue.lua"
@@ -82,7 +83,7 @@ end
 -- Ends a task without enqueuing it. The lock that has made it a duplicate has another value, and so stays.
 local function drop_task(task)
   -- Only a task that was delayed has an id already.
-  local id = string.match(value_of(task, 'retry') or '', '^%S+')
+  local id = id_in_retry_field(value_of(task, 'retry'))
   endings.add({id = id, fields = task})
 end
 

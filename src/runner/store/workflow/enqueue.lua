@@ -1,14 +1,19 @@
 --#include "../includes/append.lua"
 --#include "../includes/lists.lua"
 --#include "../limits/opened.lua"
+--#include "../limits/task_record.lua"
 
--- Adds a follow-up or a final task to this queue, and returns its id. `task` is a list of its fields, and then its lanes,
--- which are empty unless it has limits. `coalescing` is needed if it may coalesce. A task with limits can bring its `id`.
+-- Adds a follow-up or a final task to this queue, and returns its id. `task` is a list of its fields and values, and then its
+-- lane list, which is empty unless it has limits. `coalescing` is needed if it may coalesce. A task with limits can bring its `id`.
 local function enqueue(queue, task, coalescing, id)
-  local lanes = table.remove(task)
-  if lanes == '' then return append(queue, next_id(queue), unpack(task)) end
-  id = (coalescing or limits_of(queue)).add(task, lanes, id)
-  local limits = queue.opened_limits
+  local lane_list = table.remove(task)
+  local fields = task
+  if lane_list == '' then return append(queue, next_id(queue), unpack(fields)) end
+
+  local limits = limits_of(queue)
+  local add = coalescing and coalescing.add or limits.add
+  id = add(fields, lane_list, id)
+  -- `save_enqueued` needs this list.
   limits.enqueued = limits.enqueued or {}
   table.insert(limits.enqueued, id)
   return id
@@ -24,8 +29,9 @@ local function save_enqueued(queue)
   for _, id in ipairs(limits.enqueued) do
     local task = limits.tasks[id]
     if task then
-      push_pair(records, id, cmsgpack.pack(false, false, 0, nil, nil, nil, task.fields, unpack(task.lanes)))
+      push_pair(records, id, encode_new_held_back(task.fields, unpack(task.lanes)))
       push_pair(checks, limits.first_check, id)
+      -- The commit removes this check, unless it admits the task.
       limits.checks[id] = false
     end
   end

@@ -8,6 +8,7 @@
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
 --#include "../includes/lists.lua"
+--#include "../limits/lane_list.lua"
 --#include "../limits/opened.lua"
 --#include "enqueue.lua"
 --#include "tags.lua"

@@ -1,0 +1,108 @@
+-- Which numbers a limit has, when producers and workers declare different ones.
+--
+-- The strictest declaration of a live worker wins. A producer's counts until a worker has made one. A looser declaration has to
+-- be repeated before it applies. An expiry of the stricter one would not do, since that would pass in every outage.
+--
+-- A *declaration* is a table with a limit's `name`, its `numbers`, the task's coalescing `rule` if it has one, and the `source`:
+-- 'worker' or 'producer'.
+--#include "lane_list.lua"
+--#include "lane_name.lua"
+
+local function open_declarations(records)
+  -- A looser limit applies only after this many seconds without a stricter declaration.
+  local LOOSEN_AFTER = 3
+  -- Each worker declares once a second. Declarations that are closer than this count as the same second.
+  local SAME_SECOND_MS = 900
+
+  local declarations = {}
+  local now_ms = math.floor(records.now / 1000)
+
+  -- A task's rule belongs only to its keyed concurrency limit.
+  local function has_new_rule(limit, declaration)
+    return declaration.rule ~= limit.coalescing and position_of_lane(declaration.name) == KEYED_CONCURRENCY
+  end
+
+  -- Whether one coalescing rule holds tasks back for less time than another.
+  local function is_shorter(rule, other)
+    local quiet, longest = read_rule(rule)
+    local other_quiet, other_longest = read_rule(other)
+    if quiet ~= other_quiet then return quiet < other_quiet end
+    return longest < other_longest
+  end
+
+  -- Whether the declaration would let tasks start sooner than the limit does.
+  local function is_looser(limit, declaration)
+    if declaration.numbers ~= limit.numbers then
+      local interval, burst = read_numbers(declaration.numbers)
+      if interval < limit.interval then return true end
+      if interval == limit.interval and burst > limit.burst then return true end
+    end
+    return has_new_rule(limit, declaration) and is_shorter(declaration.rule, limit.coalescing)
+  end
+
+  -- Makes timers.lua visit all lanes of the limit that have a line.
+  local function revisit_lanes(limit, name)
+    if limit.waiting > 0 then limit.revisit_from = name end
+  end
+
+  local function apply_rule(limit, declaration)
+    if not has_new_rule(limit, declaration) then return end
+    revisit_lanes(limit, declaration.name)
+    limit.coalescing = declaration.rule
+  end
+
+  local function apply_numbers(limit, declaration)
+    -- In both cases the lanes' timers are wrong.
+    local has_changed = declaration.numbers ~= limit.numbers
+    local was_clock_set_back = now_ms < limit.declared
+    if has_changed or was_clock_set_back then revisit_lanes(limit, declaration.name) end
+
+    limit.numbers = declaration.numbers
+    limit.interval, limit.burst = read_numbers(declaration.numbers)
+    limit.disputed = 0
+    limit.declared = now_ms
+    limit.source = declaration.source
+  end
+
+  -- Counts a looser declaration, at most one in a second.
+  local function count_dispute(limit)
+    if math.abs(now_ms - limit.declared) < SAME_SECOND_MS then return end
+    limit.declared = now_ms
+    limit.disputed = limit.disputed + 1
+  end
+
+  function declarations.declare(declaration)
+    local limit = records.limit(declaration.name)
+    local is_in_force = limit.source ~= nil
+    local is_from_worker = limit.source == 'worker'
+
+    -- A producer never changes numbers that are in force. It may set a rule, unless a worker has set one.
+    if declaration.source == 'producer' and is_in_force then
+      local has_workers_rule = is_from_worker and limit.coalescing
+      if declaration.rule and not has_workers_rule then apply_rule(limit, declaration) end
+      return
+    end
+
+    -- A worker replaces a producer's numbers at once, unless it would remove the limit.
+    local is_protected = is_from_worker or declaration.numbers == NO_LIMIT
+    if is_protected and is_looser(limit, declaration) then
+      count_dispute(limit)
+      if limit.disputed < LOOSEN_AFTER then return end
+    end
+    apply_rule(limit, declaration)
+    apply_numbers(limit, declaration)
+  end
+
+  -- Declares the limits of a lane list, and returns the names of its lanes.
+  function declarations.declare_all(list, source)
+    local rule = coalescing_rule(list)
+    local names = {}
+    for numbers, name in lanes_in(list) do
+      declarations.declare({name = limit_of_lane(name), numbers = numbers, rule = rule, source = source})
+      names[#names + 1] = name
+    end
+    return names
+  end
+
+  return declarations
+end

@@ -1,0 +1,96 @@
+-- How many permits a lane has left, and how a task takes one and gives it back.
+--
+-- A concurrency limit's permit lasts until the task ends. A rate limit's lasts until the task's start is *charged*, which adds
+-- it to the lane's `spent`. Until then the permit reserves a part of the burst, so that admitted tasks cannot pile up.
+--#include "lane_name.lua"
+--#include "lane_record.lua"
+
+local function open_permits(records)
+  local permits = {}
+
+  local function count_admitted(lane, change)
+    lane.admitted = math.max(lane.admitted + change, 0)
+    -- A task with the permit of a pair's lane has not passed the limit yet.
+    if not lane.is_pair then lane.limit.admitted = math.max(lane.limit.admitted + change, 0) end
+  end
+
+  local function count_users(lane_names, change)
+    for i = 1, #lane_names do
+      local limit = records.limit_of(lane_names[i])
+      limit.users = limit.users + change
+    end
+  end
+
+  -- Replaces a task's lanes. Their limits' records are kept for as long as a task has them.
+  function permits.set_lanes(task, names)
+    count_users(task.lanes, -1)
+    count_users(names, 1)
+    task.lanes = names
+  end
+
+  -- Stops counting a removed task among the users of its limits.
+  function permits.forget_user(task) count_users(task.lanes, -1) end
+
+  -- How many tasks may start now, including those that have a permit. It can be a fraction.
+  function permits.allowance(lane)
+    local FAST_INTERVAL_US, ROUNDING_ERROR = 100000, 1e-9
+    local limit = lane.limit
+    local left = limit.burst - lane.spent
+    -- With a burst of 1, a fast rate admits half an interval early, to make up for the trip to a worker.
+    if limit.burst == 1 and limit.interval <= FAST_INTERVAL_US then return left + 0.5 end
+    return left + ROUNDING_ERROR
+  end
+
+  -- How many more permits the lane can give now. It can be a fraction, or negative.
+  function permits.room(lane)
+    if held_until(lane) > records.now then return 0 end
+    return permits.allowance(lane) - lane.admitted
+  end
+
+  -- Whether a task may take a permit now. It must not overtake the lane's line, unless this is the lane in which it has
+  -- already waited for its `turn`.
+  function permits.is_free(lane, turn)
+    if lane.first and lane ~= turn then return false end
+    return permits.room(lane) >= 1
+  end
+
+  -- Gives a task the permit of its next lane.
+  function permits.grant(lane, task)
+    -- The lane can name only one task. Loading its holder moves what the lane knows into that task's own record.
+    if has_holder(lane) then records.task(lane.latest) end
+    lane.entry = false
+    lane.latest = task.id
+    count_admitted(lane, 1)
+    task.passed = task.passed + 1
+
+    -- A coalescing key's wait is over.
+    lane.quiet_until = nil
+    lane.postponed_until = nil
+    lane.place = nil
+  end
+
+  -- Gives back all of a task's permits but the first `kept`.
+  function permits.release(task, kept)
+    for i = kept + 1, task.passed do
+      local lane = records.lane(task.lanes[i])
+      local was_released_at_start = task.has_started and is_rate(lane)
+      if not was_released_at_start then count_admitted(lane, -1) end
+    end
+    task.passed = kept
+    task.has_started = false
+  end
+
+  -- Charges the start of a task that has all its permits to its rate limits. It is safe to repeat.
+  function permits.charge(task)
+    if task.has_started or task.passed < #task.lanes then return end
+    for _, name in ipairs(task.lanes) do
+      local lane = records.lane(name)
+      if is_rate(lane) then count_admitted(lane, -1) end
+      -- A rate limit that was removed has no interval.
+      if lane.limit.interval > 0 then lane.spent = lane.spent + 1 end
+    end
+    task.has_started = true
+  end
+
+  return permits
+end

@@ -1,0 +1,87 @@
+-- Saves the records that records.lua has loaded, and deletes those that are no longer needed.
+--#include "../includes/lists.lua"
+--#include "lane_record.lua"
+--#include "limit_record.lua"
+--#include "task_record.lua"
+
+local function open_writer(records)
+  local writer = {}
+  local keys = records.keys
+
+  -- Takes a table by name. Returns the arguments for HSET, and for HDEL the names whose item or encoding is missing.
+  local function encode_all(items, encode)
+    local written, deleted = {}, {}
+    for name, item in pairs(items) do
+      local value = item and encode(item)
+      if value then
+        push_pair(written, name, value)
+      else
+        deleted[#deleted + 1] = name
+      end
+    end
+    return written, deleted
+  end
+
+  local function save_hash(key, items, encode)
+    local written, deleted = encode_all(items, encode)
+    call_in_parts('HSET', key, written)
+    call_in_parts('HDEL', key, deleted)
+  end
+
+  -- Returns a task's record, and notes any fields that have to be stored apart.
+  local function prepare_task(task)
+    local record, apart = encode_task(task)
+    if apart then records.apart[apart_name(task.id)] = apart end
+    return record
+  end
+
+  local function save_tasks()
+    local written_tasks, deleted_tasks = encode_all(records.tasks, prepare_task)
+    local written_fields, deleted_fields = encode_all(records.apart, function(packed) return packed end)
+    -- In this order, a record never names fields that are missing.
+    call_in_parts('HSET', keys.tasks, written_fields)
+    call_in_parts('HSET', keys.tasks, written_tasks)
+    call_in_parts('HDEL', keys.tasks, deleted_tasks)
+    call_in_parts('HDEL', keys.tasks, deleted_fields)
+  end
+
+  -- Returns a lane's record, or nil if it has nothing to remember. It also updates `limit-held` and its limit's users.
+  local function prepare_lane(lane)
+    if lane.first and not lane.had_line then records.held[lane.name] = '0' end
+    if lane.had_line and not lane.first then records.held[lane.name] = false end
+
+    local has_tasks = lane.admitted > 0 or lane.first
+    if not has_tasks then lane.postponed_until = nil end
+
+    local is_needed = has_tasks or lane.spent > 0 or lane.newest
+    if is_needed then return encode_lane(lane, records.now) end
+    lane.limit.users = lane.limit.users - 1
+    return nil
+  end
+
+  -- Sets the members that have a score, and removes those that have false.
+  function writer.save_scores(key, scores)
+    if not next(scores) then return end
+    local added, removed = {}, {}
+    for member, score in pairs(scores) do
+      if score then
+        push_pair(added, score, member)
+      else
+        removed[#removed + 1] = member
+      end
+    end
+    call_in_parts('ZADD', key, added)
+    call_in_parts('ZREM', key, removed)
+  end
+
+  function writer.save_records()
+    save_tasks()
+    -- The lanes come before the limits and `limit-held`, since saving them changes both.
+    save_hash(keys.lanes, records.lanes, prepare_lane)
+    save_hash(keys.limits, records.limits, encode_limit)
+    writer.save_scores(keys.held, records.held)
+    writer.save_scores(keys.checks, records.checks)
+  end
+
+  return writer
+end
