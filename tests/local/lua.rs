@@ -190,3 +190,46 @@ fn one_file_reads_the_clock_and_one_appends_tasks() {
         });
     }
 }
+
+/// The owner of each stored layout, and pieces of code that would show knowledge of that layout.
+const LAYOUTS: [(&str, &[&str]); 14] = [
+    ("includes/terms.lua", &["% RING_SIZE"]),
+    ("includes/streak.lua", &["(%d+) (%d+) (%d+) (%d+)"]),
+    ("includes/slots.lua", &["'standby:", "':rank'"]),
+    ("includes/successor.lua", &["'^(%d+) (.+)'"]),
+    ("includes/retry_member.lua", &["cmsgpack.pack(id", "cmsgpack.unpack(member"]),
+    ("includes/retry_field.lua", &["id .. ' 0 '", "'^%S+ (%d+)'"]),
+    ("includes/index_member.lua", &["id .. ' ' .. entry", "'[ 0'"]),
+    ("includes/messages.lua", &[r#""payload":"#, r#"{"id":"#, r#"{"unique":"#]),
+    ("limits/task_record.lua", &["cmsgpack.pack(false", "_, _, _, _, _"]),
+    ("limits/lane_record.lua", &["(%S*) (%S*) (%S*)", "rep('%S* '"]),
+    ("limits/lane_name.lua", &[r"name, '\t'", r"'\t1'", r"'^[^\t]*'"]),
+    ("limits/lane_list.lua", &["1 0 1", "(%d+ %d+ %d+)", "coalesce "]),
+    ("schedules/fields.lua", &["'timing:", "'done:", "'declared:", "'trace:"]),
+    ("workflow/outbox.lua", &["'ZADD', queue.outbox", "head, body"]),
+];
+
+#[test]
+fn only_its_owner_knows_a_stored_layout() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let all = lua_files(&root);
+    for (owner, pieces) in LAYOUTS {
+        let path = all.iter().find(|path| path.ends_with(owner)).expect(owner);
+        let text = fs::read_to_string(path).expect("readable");
+        assert!(pieces.iter().all(|piece| text.contains(piece)), "{owner} lacks one of {pieces:?}");
+
+        // The election and the queue share no layout, but some of theirs look alike.
+        let is_of_queue = path.starts_with(root.join("runner"));
+        assert_no_lines(|source| {
+            if source.path.ends_with(owner) || source.path.starts_with("runner") != is_of_queue {
+                return Vec::new();
+            }
+            source.code().filter(|line| pieces.iter().any(|piece| line.contains(piece))).collect()
+        });
+    }
+}
+
+#[test]
+fn no_script_spells_out_the_budget_of_bytes() {
+    assert_no_lines(|source| source.code().filter(|line| line.contains("1048576")).collect());
+}
