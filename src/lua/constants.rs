@@ -45,10 +45,14 @@ constants! {
     // A script blocks the whole server, so it stops when it has spent a budget, and leaves the rest to the next call.
     /// How many bytes of tasks a script reads or moves.
     BUDGET_BYTES: usize = 1 << 20;
-    /// How many tasks it moves or ends.
+    /// How many tasks it moves or checks.
     BUDGET_TASKS: usize = 500;
+    /// How many tasks a purge or a clean-up ends.
+    END_BUDGET_TASKS: usize = 250;
     /// How many entries or members it examines in a search.
     BUDGET_ENTRIES: usize = 1000;
+    /// The same for a search that only compares ids.
+    FIND_BUDGET_ENTRIES: usize = 2000;
     /// How many bytes it reads to look up a list of delayed tasks.
     LOOK_UP_BUDGET_BYTES: usize = 1 << 19;
     /// How many bytes it reads to cancel a list of tasks.

@@ -192,7 +192,8 @@ fn one_file_reads_the_clock_and_one_appends_tasks() {
 }
 
 /// The owner of each stored layout, and pieces of code that would show knowledge of that layout.
-const LAYOUTS: [(&str, &[&str]); 14] = [
+const LAYOUTS: [(&str, &[&str]); 15] = [
+    ("includes/held.lua", &["hold/"]),
     ("includes/terms.lua", &["% RING_SIZE"]),
     ("includes/streak.lua", &["(%d+) (%d+) (%d+) (%d+)"]),
     ("includes/slots.lua", &["'standby:", "':rank'"]),

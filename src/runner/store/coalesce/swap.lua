@@ -101,9 +101,10 @@ local function write_swaps(queue, tasks, plan)
     end
   end
 
+  local replaced = writes.deleted_tasks
   redis.call('HSET', queue.tasks, unpack(writes.tasks))
   redis.call('HSET', queue.lanes, unpack(writes.lanes))
-  redis.call('HDEL', queue.tasks, unpack(writes.deleted_tasks))
+  redis.call('HDEL', queue.tasks, unpack(replaced))
   redis.call('XDEL', queue.stream, unpack(writes.deleted_entries))
   return ids
 end

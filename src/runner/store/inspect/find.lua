@@ -24,7 +24,7 @@ local place, group, from_cursor, wanted, implied_score = unpack(ARGV, 1, 5)
 local is_first = from_cursor == ''
 -- For each unfinished scan, its position and its end. The end is fixed at first, so that new tasks do not prolong it.
 local scans = is_first and {} or cmsgpack.unpack(from_cursor)
-local limit = is_first and SHORT_STREAM or 2000
+local limit = is_first and SHORT_STREAM or FIND_BUDGET_ENTRIES
 
 -- An entry's row, if it has the wanted task and that has not ended. `stream` is from `queue_stream` or `dead_letters`.
 local function row_if_wanted(stream, id, fields)

@@ -119,8 +119,9 @@ local function place_in_lane(stored) return string.match(stored, '^' .. string.r
 local function split_lane(stored)
   local find, sub = string.find, string.sub
   local after_entry = find(stored, ' ', 1, true)
-  local after_first = find(stored, ' ', after_entry + 1, true)
-  local after_latest = find(stored, ' ', after_first + 1, true)
+  local after_first = after_entry and find(stored, ' ', after_entry + 1, true)
+  local after_latest = after_first and find(stored, ' ', after_first + 1, true)
+  if not after_latest then return nil end
   return sub(stored, 1, after_entry - 1), sub(stored, after_entry + 1, after_first - 1), sub(stored, after_latest + 1)
 end
 

@@ -151,7 +151,7 @@ local function scan_stream()
   local from = '(' .. search.after
   if is_before(search.after, first_unfinished) then from = first_unfinished end
 
-  local last, has_more = walk_stream('XRANGE', stream.key, from, '+', 2 * BUDGET_ENTRIES, examine_entry)
+  local last, has_more = walk_stream('XRANGE', stream.key, from, '+', FIND_BUDGET_ENTRIES, examine_entry)
   search.after = last or search.after
   return not has_more
 end

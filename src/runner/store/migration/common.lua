@@ -2,14 +2,13 @@
 --#include "../includes/streams.lua"
 
 -- Helpers for the scripts that read the legacy queue.
-local MAX_ENTRIES, MAX_BYTES = BUDGET_TASKS, BUDGET_BYTES
 
 -- Another application may use the name for a key of another type.
 local function is_stream(key) return redis.call('TYPE', key).ok == 'stream' end
 
 -- Visits one batch of the entries after an id, up to another id. Returns whether it stopped because the batch was full.
 local function scan(stream, after, to, visit)
-  return (select(2, walk_stream('XRANGE', stream, '(' .. after, to, MAX_ENTRIES, visit)))
+  return (select(2, walk_stream('XRANGE', stream, '(' .. after, to, BUDGET_TASKS, visit)))
 end
 
 -- Returns the XINFO of a consumer group, or nil, and the number of other groups.

@@ -63,7 +63,7 @@ end
 local function take_abandoned()
   local abandoned, taken = {}, {}
   local bytes = 0
-  for _, pending in ipairs(redis.call('XPENDING', source, group, 'IDLE', reclaim_delay, '-', '+', MAX_ENTRIES)) do
+  for _, pending in ipairs(redis.call('XPENDING', source, group, 'IDLE', reclaim_delay, '-', '+', BUDGET_TASKS)) do
     local id, deliveries = pending[1], pending[4]
     table.insert(abandoned, id)
 
@@ -73,7 +73,7 @@ local function take_abandoned()
       bytes = bytes + size_of(fields)
       if take_task(id, fields, deliveries) then table.insert(taken, id) end
     end
-    if bytes >= MAX_BYTES then break end
+    if bytes >= BUDGET_BYTES then break end
   end
   return abandoned, taken
 end
@@ -151,7 +151,7 @@ function read.retries()
   check_access(source, 'ZREM')
 
   local bytes = 0
-  while #items < MAX_ENTRIES and bytes < MAX_BYTES do
+  while #items < BUDGET_TASKS and bytes < BUDGET_BYTES do
     local rank = #items
     local member, score = unpack(redis.call('ZRANGE', source, rank, rank, 'WITHSCORES'))
     if not member then break end

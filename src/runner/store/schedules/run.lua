@@ -71,7 +71,7 @@ end
 
 -- Fails if the user may not record progress, by writing a value that is already there. Redis rolls nothing back, so this has to
 -- come before the first task is added.
-local function check_write(schedule)
+local function check_progress_access(schedule)
   redis.call('HSET', schedules, done_field(schedule.name), schedule.done_before)
   has_checked_write = true
 end
@@ -147,7 +147,7 @@ end
 -- Runs one schedule, and returns its result for the reply.
 local function run(schedule)
   if not is_unchanged(schedule) then return 'changed' end
-  if not has_checked_write then check_write(schedule) end
+  if not has_checked_write then check_progress_access(schedule) end
 
   if are_stored then
     local result = yield_to_namesake(schedule)

@@ -20,7 +20,7 @@ local place, cursor = ARGV[6], ARGV[7]
 local swept_batches = slice(ARGV, 7)
 
 local endings = open_endings(queue)
-local LIMIT, count, is_seen, seen = 250, 0, {}, {}
+local count, is_seen, seen = 0, {}, {}
 local function remove(task)
   endings.add(task)
   count = count + 1
@@ -38,7 +38,7 @@ if place == 'report' then
 elseif set then
   -- By rank and backwards, since due tasks leave at the front.
   local rank, bytes_left = tonumber(cursor) or -1, BUDGET_BYTES
-  for _ = 1, LIMIT do
+  for _ = 1, END_BUDGET_TASKS do
     local member = redis.call('ZRANGE', set, rank, rank)[1]
     local task = member and (place == 'failing' and failing_task(set, set_index, member) or delayed_task(set, member))
     if task and is_member(task.tag or tag_of(task.fields)) then remove(task) end
@@ -47,7 +47,7 @@ elseif set then
     if not member or bytes_left <= 0 then break end
   end
 elseif place == 'limited' then
-  cursor = used_limits(queue) and walk_held(queue.opened_limits, cursor, LIMIT, function(record, fields)
+  cursor = used_limits(queue) and walk_held(queue.opened_limits, cursor, END_BUDGET_TASKS, function(record, fields)
     if is_member(tag_of(fields)) then remove({id = record.id, record = record}) end
   end)
 else
@@ -63,9 +63,9 @@ else
     if can_end then remove(entry_task(queue, id, entry, fields, pending)) end
   end
   if place == 'handed back' then
-    cursor = walk_queue(stream, place, cursor, '+', LIMIT, visit)
+    cursor = walk_queue(stream, place, cursor, '+', END_BUDGET_TASKS, visit)
   else
-    local last, has_more = walk_stream('XRANGE', stream.key, cursor == '' and stream.start() or cursor, '+', LIMIT, visit)
+    local last, has_more = walk_stream('XRANGE', stream.key, cursor == '' and stream.start() or cursor, '+', END_BUDGET_TASKS, visit)
     cursor = has_more and '(' .. last
   end
 end

@@ -20,8 +20,8 @@ end
 if not since_purge then return {false, 0, {}} end
 
 local endings = open_endings(queue)
-local LIMIT, count, batches = 250, 0, {}
-cursor = walk_queue(stream, 'running', cursor, '+', LIMIT, function(entry, fields, pending)
+local count, batches = 0, {}
+cursor = walk_queue(stream, 'running', cursor, '+', END_BUDGET_TASKS, function(entry, fields, pending)
   if pending[3] < math.max(since_purge, shortest_idle) then return end
   count = count + 1
 

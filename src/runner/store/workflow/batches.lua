@@ -64,8 +64,9 @@ local function open_batches(queue, records, outbox)
     end
 
     records.delete('final:' .. id)
-    records.put('batch:' .. id, DAY, cjson.encode(batch))
-    records.announce('batch:' .. id)
+    local name = 'batch:' .. id
+    records.put(name, DAY, cjson.encode(batch))
+    records.announce(name)
   end
 
   -- Stores an unfinished batch, and finishes it if all its tasks have ended.

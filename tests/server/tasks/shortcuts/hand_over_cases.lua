@@ -121,4 +121,12 @@ declined("the next task's record is lost", function()
   queue.finish(queue.fetch())
 end)
 
+declined("the lane's record is damaged, and its task's record is lost", function()
+  queue.dispatch(SERIAL, 'a')
+  redis.call('HSET', 'lanes', 'sync\t1"a"', 'junk')
+  redis.call('DEL', 'tasks')
+  queue.finish(queue.fetch())
+  assert(redis.call('XLEN', 'stream') == 0, 'the task has not ended')
+end)
+
 return cases.faults

@@ -248,6 +248,17 @@ taken('repeated swaps read the groups once, and touch neither the checks nor the
   assert(calls.XINFO == 1 and not calls.ZADD and not calls.ZREM, cjson.encode(calls))
 end)
 
+declined('a new key does not read the groups', function()
+  queue.dispatch(LATEST, 'a')
+  assert(not server.last_run.calls.XINFO)
+end)
+
+declined('a damaged lane names no task for its permit', function()
+  put_in_stream(LATEST)
+  redis.call('HSET', 'lanes', 'sync\t1"a"', '   1 ')
+  assert(not queue.dispatch(LATEST, 'a').error)
+end)
+
 -- Two of these use up the budget of 1 MiB.
 declined('the old tasks are too large for one call', function()
   queue.dispatch(LATEST, 'abc', {kilobytes = 530})
