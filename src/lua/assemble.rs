@@ -8,6 +8,9 @@
 //!
 //! Redis also runs every definition on every call, so a script loses the functions that it never names. Such a definition
 //! starts with an unindented `local function`, and ends on that line or with the next unindented `end`.
+//!
+//! A script's *fast path* is its code before its last group of unindented includes. Functions that it does not need are defined
+//! after it, so it must not declare a name that they use.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +21,12 @@ pub(crate) type Files = BTreeMap<String, String>;
 pub(crate) fn assemble_all(files: &Files) -> Result<Files, String> {
     let (mut assembled, mut included) = (Files::new(), BTreeSet::new());
     for path in files.keys() {
-        let mut script = Assembly { files, lines: Vec::new(), open: Vec::new(), done: BTreeSet::new() };
+        let mut script =
+            Assembly { files, lines: Vec::new(), fast_path_end: 0, open: Vec::new(), done: BTreeSet::new() };
         script.append(path)?;
+        assembled.insert(path.clone(), script.text());
         script.done.remove(path);
         included.extend(script.done);
-        assembled.insert(path.clone(), without_unused_functions(&script.lines));
     }
     assembled.retain(|path, _| !included.contains(path));
     Ok(assembled)
@@ -49,6 +53,8 @@ struct Assembly<'a> {
     files: &'a Files,
     /// The code so far, still indented.
     lines: Vec<&'a str>,
+    /// How many of the lines come before the includes that follow a fast path, or 0.
+    fast_path_end: usize,
     /// The chain of includes that leads to the present file.
     open: Vec<String>,
     done: BTreeSet<String>,
@@ -64,6 +70,8 @@ impl Assembly<'_> {
         if !self.done.insert(path.to_owned()) {
             return Ok(());
         }
+        let is_script = self.open.is_empty();
+        let mut follows_code = false;
         self.open.push(path.to_owned());
         for (number, indented) in (1..).zip(source.lines().map(str::trim_end)) {
             let line = indented.trim_start();
@@ -71,29 +79,47 @@ impl Assembly<'_> {
                 let target = directive.strip_prefix("include \"").and_then(|rest| rest.strip_suffix('"'));
                 let target =
                     target.ok_or_else(|| format!("{path}:{number}: expected --#include \"PATH\""))?;
+                if is_script && follows_code && indented == line {
+                    self.fast_path_end = self.lines.len();
+                }
+                follows_code = false;
                 self.append(&resolve(path, target))?;
             } else if line.contains("[[") || line.contains("[=") || line.ends_with('\\') {
                 return Err(format!("{path}:{number}: a string or comment must not span lines"));
             } else if !line.is_empty() && !line.starts_with("--") {
                 self.lines.push(indented);
+                follows_code = true;
             }
         }
         self.open.pop();
         Ok(())
     }
+
+    fn text(&self) -> String {
+        let (fast_path, rest) = self.lines.split_at(self.fast_path_end);
+        let (fast_path, postponed) = split_off_unused_functions(fast_path);
+        let (rest, _) = split_off_unused_functions(&[&postponed, rest].concat());
+        fast_path.iter().chain(&rest).flat_map(|line| [line.trim_start(), "\n"]).collect()
+    }
 }
 
-fn without_unused_functions(lines: &[&str]) -> String {
-    let (mut kept, mut named) = (Vec::new(), BTreeSet::new());
+/// Returns the lines that this code needs, and those of the functions that it never names.
+fn split_off_unused_functions<'a>(lines: &[&'a str]) -> (Vec<&'a str>, Vec<&'a str>) {
+    let (mut used, mut unused) = (Vec::new(), Vec::new());
+    let mut named = BTreeSet::new();
     // Backwards, since only later code can name a local function.
     for block in lines.chunk_by(|_, next| next.starts_with(' ') || *next == "end").rev() {
         let function = block[0].strip_prefix("local function ").and_then(|rest| rest.split_once('('));
         if function.is_none_or(|(name, _)| named.contains(name)) {
             named.extend(block.iter().flat_map(|line| line.split(ends_name)));
-            kept.push(block);
+            used.push(block);
+        } else {
+            unused.push(block);
         }
     }
-    kept.into_iter().rev().flatten().flat_map(|line| [line.trim_start(), "\n"]).collect()
+    used.reverse();
+    unused.reverse();
+    (used.concat(), unused.concat())
 }
 
 /// The path of `target`, which is relative to the file `from`.

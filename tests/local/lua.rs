@@ -95,6 +95,18 @@ fn a_script_loses_the_functions_that_it_does_not_use() {
     assert_eq!(assemble_all(&sources), Ok(files(&[("script.lua", script)])));
 }
 
+#[test]
+fn a_fast_path_defines_only_the_functions_that_it_needs() {
+    let sources = files(&[
+        ("script.lua", "--#include \"early.lua\"\nif a() then return end\n--#include \"late.lua\"\nd()"),
+        ("early.lua", "local function a() end\nlocal function b() a() end\nlocal function c() end"),
+        ("late.lua", "--#include \"early.lua\"\nlocal function d() b() end"),
+    ]);
+    let script = "local function a() end\nif a() then return end\n\
+                  local function b() a() end\nlocal function d() b() end\nd()\n";
+    assert_eq!(assemble_all(&sources), Ok(files(&[("script.lua", script)])));
+}
+
 struct Source {
     /// Within `src`.
     path: String,

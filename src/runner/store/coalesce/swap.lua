@@ -119,6 +119,6 @@ local function swap_tasks(queue, tasks)
 
   -- Each task has replaced one. The count only informs people, so it may fail.
   local second = math.floor(plan.now / 1000000)
-  pcall(count_dropped, queue.history, 'replaced', plan.task_name, second, #tasks)
+  pcall(count_dropped, queue.history, 'replaced', plan.name_of_task, second, #tasks)
   return ids
 end

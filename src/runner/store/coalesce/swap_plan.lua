@@ -90,7 +90,7 @@ local function plan_swaps(queue, tasks, now)
   if queue.results ~= '' and cjson.decode(queue.results)[name_of_task] then return nil end
 
   -- The plan assumes that the tasks' own rule is in force, and checks that at the end.
-  local plan = {task_name = name_of_task, now = now, limit = {coalescing = rule, interval = 0}, swaps = {}, delivered = nil}
+  local plan = {name_of_task = name_of_task, now = now, limit = {coalescing = rule, interval = 0}, swaps = {}, delivered = false}
   local is_planned = {}
   local bytes_left = BUDGET_BYTES
   for i = #tasks, 1, -1 do
