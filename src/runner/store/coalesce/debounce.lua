@@ -1,4 +1,6 @@
 -- A debounced key admits no task until it has had no dispatch for its quiet time, or until its longest wait has passed.
+--
+-- A *lane* is the key's record. Its limit's *rule* has both durations, and the longest wait counts from `held_since`.
 --#include "../limits/lane_list.lua"
 
 -- Sets a lane's quiet time by its limit's rule, for a last dispatch at this time in Unix µs.
@@ -7,7 +9,7 @@ local function set_quiet_time(lane, dispatched_at)
   if lane.held_since then
     lane.deadline = lane.held_since + 1000 * longest_ms
   else
-    -- Format 4 stored only the deadline, so a new rule can only bring it forward.
+    -- A record in the older storage format 4 has only the deadline, so a new rule can only bring that forward.
     lane.deadline = math.min(lane.deadline, dispatched_at + 1000 * longest_ms)
   end
 
@@ -19,6 +21,7 @@ local function set_quiet_time(lane, dispatched_at)
 end
 
 -- Applies a changed rule to a lane whose quiet time has not ended.
+-- The last task that waits in the lane gives the time of the last dispatch.
 local function correct_quiet_time(limits, lane)
   local is_quiet = lane.quiet_until and lane.quiet_until > limits.now
   if not is_quiet then return end

@@ -1,4 +1,7 @@
 -- The tasks of one coalescing key.
+--
+-- The key's *lane* admits one task at a time, and holds the others back in its *line*. A task's *order* is its dispatch time,
+-- as an entry id. A task *supersedes* an older one, which may then be dropped; order.lua has the exception for open batches.
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
 --#include "../limits/line.lua"
@@ -16,7 +19,8 @@ end
 
 -- Loads the last few tasks in a lane's line, and returns them from the back.
 local function line_of_key(limits, lane)
-  -- A line is longer only beside that many open batches, or if it has formed under `concurrency_by`.
+  -- Tasks replace each other, so a line is short. It only exceeds this with tasks of that many open batches, or if it has
+  -- formed under `concurrency_by`.
   local MOST_RIVALS = 8
   local line = {}
   local task = lane.last and limits.task(lane.last)
@@ -41,12 +45,14 @@ end
 local function may_replace(queue, task)
   local is_read_already = is_held_back(task) and not is_stored_apart(task.fields)
   if is_read_already then return true end
+  -- The script may read as much as its new tasks have brought, plus a fixed amount.
   local excess_bytes = (queue.replaced_bytes or 0) - (queue.added_bytes or 0)
   return excess_bytes < 4 * BUDGET_BYTES
 end
 
 -- Removes a task from the limits, and ends it as replaced. `ending` says where it is, as `endings.add` needs it.
 local function end_replaced(queue, endings, task, ending)
+  -- Only a held-back task has its fields in its record. For any other, `ending` has them already.
   local held_fields = queue.opened_limits.remove(task)
   ending.fields = held_fields or ending.fields
   ending.outcome = 'replaced'

@@ -1,4 +1,6 @@
 -- A *keyless* task is one whose key no instance could read yet. ../coalesce.rs has the design.
+--
+-- A *lane* is the record of one coalescing key. An instance *refuses* a keyless task, and notes the time in the hash `history`.
 --#include "../limits/lane_name.lua"
 
 -- The history's field with the Unix second at which such a task was last refused. It takes the name of a limit or a lane.
@@ -11,7 +13,7 @@ local function awaits_keyless(limits, lane, has_entries)
   local MOST_USERS = 1000
   if lane.limit.users >= MOST_USERS then return false end
 
-  -- A history of another type holds up no task.
+  -- An error, such as a key of the wrong type, counts as no refusal.
   local refused_second = tonumber(redis.pcall('HGET', limits.keys.history, keyless_field(lane.name)))
   if not refused_second then return false end
 

@@ -3,6 +3,8 @@
 -- A key's *owner* is the task that has its permit. Until its turn comes it can be replaced, wherever it waits. A *replacement*
 -- describes that: the `owner`, its `ending` for `endings.add`, whether it `is_retry`, and the `place` that the key keeps in the
 -- stream.
+--
+-- A key's *lane* has one permit, and other tasks wait in its *line*. A task *supersedes* an older one that it may replace.
 --#include "../includes/access.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/streams.lua"
@@ -24,7 +26,8 @@ local function check_replacing(queue)
   check_access(queue.cancelled, 'ZREM')
 end
 
--- A script that `has_written` by the time it adds a task must not fail then, and so opens this before its first write.
+-- Returns the functions that add coalescing tasks. A script that writes before it adds a task must not fail halfway. It passes
+-- `has_written` and calls this before its first write, so that the permissions are checked in time.
 local function open_coalescing(queue, endings, has_written)
   if has_written then check_replacing(queue) end
   local coalescing = {}
@@ -45,6 +48,7 @@ local function open_coalescing(queue, endings, has_written)
   local function load_key(limits, task)
     local lane = limits.lane(task.lanes[1])
     local key = {lane = lane, line = line_of_key(limits, lane)}
+    -- `latest` is the last task that got the permit. It still has it if it counts at least one lane as `passed`.
     if lane.admitted > 0 and lane.latest then
       local latest = limits.task(lane.latest)
       if latest and latest.passed > 0 then key.owner = latest end
@@ -93,6 +97,7 @@ local function open_coalescing(queue, endings, has_written)
     if has_succeeded then return result end
     -- Running both tasks is better than failing halfway.
     if has_written then return nil end
+    -- Raises the error again. It is a table or a string, depending on the server.
     error(type(result) == 'table' and result.err or result, 0)
   end
 
@@ -140,6 +145,7 @@ local function open_coalescing(queue, endings, has_written)
 
     local replacement = find_replacement(task, key)
     replace_in_line(queue, endings, task, key.line)
+    -- `may_replace` lets the script read this many more bytes.
     if is_held_back(task) then queue.added_bytes = (queue.added_bytes or 0) + size_of_fields(task.fields) end
 
     -- A retry has no place to inherit, and the task must not overtake those that remain in the line.
@@ -172,7 +178,8 @@ local function open_coalescing(queue, endings, has_written)
     if take_over(limits, task, replacement) then limits.admit(task) end
   end
 
-  -- Like `limits.add`, for a task that may coalesce. It returns the task's id, even if the task was outdated and has ended.
+  -- Adds a dispatched task: it is admitted to the stream, waits in a line, or ends at once if its key has a newer task. Returns
+  -- its id in each case. `lane_list` names its limits, and says whether it coalesces. `id` is optional.
   function coalescing.add(fields, lane_list, id)
     local limits = limits_of(queue)
     if not coalescing_rule(lane_list) then return limits.add(fields, lane_list, id) end
@@ -182,7 +189,7 @@ local function open_coalescing(queue, endings, has_written)
     if outcome == 'passed' then
       limits.admit(task)
     elseif outcome == 'outdated' then
-      -- It is in no line. With its fields, it would be taken for a stray.
+      -- Take its fields first. With fields but in no line, `limits.remove` would assume that its limits never counted it.
       local ending = {id = task.id, fields = limits.take_fields(task)}
       end_replaced(queue, endings, task, ending)
     end

@@ -4,6 +4,10 @@
 --
 -- swap_plan.lua has the conditions, and this file the writes. The table `writes` collects the arguments of the commands
 -- that all swaps share.
+--
+-- A key's *lane* has one permit, and other tasks wait in its *line*. The task with the permit has a *check*: a time at which
+-- ../limits/repair.lua verifies that it still exists. It is the lane's *holder* if its entry id and its check are stored under
+-- the lane's name. The *rules* are the general path, in rules.lua.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
@@ -18,7 +22,7 @@
 --#include "debounce.lua"
 --#include "swap_plan.lua"
 
--- Fails now if a write would.
+-- Fails now if a write would, since Redis rolls nothing back. `last_swap` only supplies a record to write back unchanged.
 local function check_swaps(queue, swaps, last_swap)
   -- This changes nothing. It comes first, so that a server that is out of memory refuses the tasks.
   redis.call('HSET', queue.lanes, last_swap.name, last_swap.stored)
@@ -54,11 +58,13 @@ local function swap_in_stream(queue, swap, fields, now, writes)
     redis.call('ZADD', queue.checks, to_score(now + FIRST_CHECK), swap.name)
     redis.call('ZREM', queue.checks, old_id)
   end
+  -- The index lists only entries whose id differs from their task's.
   local may_be_indexed = old_id ~= swap.entry
   if may_be_indexed then redis.pcall('ZREM', queue.index, index_member(old_id, swap.entry)) end
 
   lane.entry = id
   lane.latest = id
+  -- The key keeps the position of the first entry that was replaced, or a busy key would never get its turn.
   lane.place = lane.place or swap.entry
   push_pair(writes.lanes, swap.name, encode_lane(lane, now))
   push_pair(writes.tasks, id, encode_new_admitted(swap.name))
@@ -73,6 +79,7 @@ local function swap_in_line(swap, id, fields, now, writes)
   local old_id = lane.first
   lane.first = id
   lane.last = id
+  -- A new debounce starts now, and its longest wait counts from `held_since`.
   if not lane.quiet_until then lane.held_since = now end
   set_quiet_time(lane, now)
 
@@ -82,6 +89,7 @@ local function swap_in_line(swap, id, fields, now, writes)
 end
 
 -- Carries out a plan, and returns the tasks' ids. A task without a swap only gets an id, since a later one replaces it.
+-- Each of the `tasks` is a list whose first item is its fields.
 local function write_swaps(queue, tasks, plan)
   local writes = {tasks = {}, lanes = {}, deleted_tasks = {}, deleted_entries = {}}
   local ids = {}

@@ -2,6 +2,9 @@
 --
 -- A *swap* is a table with a key's `lane`, that lane's `name`, and its record as it is `stored`. If the old task `is_in_stream`,
 -- the swap also has its `entry` and its `size`. Otherwise the old task is in the lane's line.
+--
+-- In a swap, a new task replaces the old one that waits with its key. The key's *lane* has one permit, and other tasks wait in
+-- its *line*. A task that cannot be swapped needs *the rules*: the general path, in rules.lua.
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
@@ -28,12 +31,14 @@ local function last_delivered(queue)
   for i = 1, #groups do
     if value_of(groups[i], 'name') == queue.group then return (value_of(groups[i], 'last-delivered-id')) end
   end
+  -- The group does not exist yet, so it has fetched nothing.
   return '0-0'
 end
 
 -- Whether a task with these fields can take the place of the only one in the lane's line.
 local function can_swap_in_line(queue, lane, new_fields, now)
   if lane.first ~= lane.last then return false end
+  -- Larger fields are stored apart from the task's record, which a swap does not handle.
   if size_of(new_fields) > INLINE_BYTES then return false end
 
   local old_fields, has_other_lanes = read_waiting_task(redis.call('HGET', queue.tasks, lane.first))
@@ -48,8 +53,10 @@ end
 -- last entry that the group has fetched.
 local function find_swappable_entry(queue, lane, name, delivered)
   if lane.admitted ~= 1 or not lane.latest then return nil end
+  -- The `latest` task has the permit. Its entry's id is in the lane's record, or else in its own.
   local entry = lane.entry
   if not has_holder(lane) then entry = entry_in_task(lane.latest, redis.call('HGET', queue.tasks, lane.latest)) end
+  -- `place` is the first of the entries that have replaced each other. Once the group has reached it, the task must run.
   local is_before_its_turn = is_before(delivered, lane.place or entry)
   if not is_before_its_turn then return nil end
 

@@ -1,4 +1,7 @@
 -- The last step of a script that changes limits: it admits the tasks that may go next, and writes everything.
+--
+-- A *lane* is one key of a limit. Tasks wait in its *line* for a *permit*. A task with the permits of all its lanes is
+-- *admitted*: it gets an entry in the stream, and a *check*, which is a time at which repair.lua verifies that it still exists.
 --#include "../includes/lists.lua"
 --#include "entries.lua"
 --#include "lane_list.lua"
@@ -15,7 +18,7 @@ local function open_commit(limits, timers, writer)
   -- Lets the first task in a line pass that lane, and as many further ones as it can.
   local function let_pass(lane, task)
     leave_line(limits, lane, task)
-    -- After its pair's lane, a task takes two permits together, in `advance`.
+    -- A task with two keyed limits (a *pair*; see pairs.lua) must take both permits together. `advance` grants those.
     local waits_as_pair = task.passed == 1 and split_pair(task.lanes[1])
     if not waits_as_pair then permits.grant(lane, task) end
     if limits.advance(task, lane) then limits.admit(task) end
@@ -36,7 +39,8 @@ local function open_commit(limits, timers, writer)
     end
   end
 
-  -- Serves all loaded lanes until no task moves. A task that passes its pair makes room in a lane that was served before.
+  -- Serves all loaded lanes, in the order in which tasks pass them, until no task moves. One round is not enough: a task with
+  -- two keyed limits can give back the permit of a lane that was served earlier; see pairs.lua.
   local function serve_all_lines()
     repeat
       local left_before = tasks_left
@@ -53,7 +57,8 @@ local function open_commit(limits, timers, writer)
     local lane = limits.lane(task.lanes[1])
     local becomes_holder = #task.lanes == 1 and not is_rate(lane) and lane.latest == task.id
     if becomes_holder then
-      -- A holder's entry and check belong to its lane, so that hand_over.lua can pass them on.
+      -- The task becomes the lane's *holder*: its entry and its check are stored under the lane's name. When it ends,
+      -- hand_over.lua can then pass the permit on without rewriting the next task's record.
       lane.entry = task.entry
       limits.checks[lane.name] = limits.first_check
     else
@@ -64,6 +69,7 @@ local function open_commit(limits, timers, writer)
     return {id = task.entry, task_id = task.id, fields = limits.take_fields(task), permit = permit}
   end
 
+  -- Admits the tasks that have room, appends them to the stream, and saves all records and timers.
   -- A caller that waits for the next timer itself passes `is_quiet`, so that no instance is woken. Such a caller may have
   -- changed records without loading a lane, so they are always saved.
   local function commit(is_quiet)
@@ -74,6 +80,7 @@ local function open_commit(limits, timers, writer)
 
     local entries = {}
     for _, task in ipairs(limits.admitted) do
+      -- A newer task with the same coalescing key may have removed it since.
       local was_replaced = not limits.tasks[task.id]
       if not was_replaced then entries[#entries + 1] = prepare_entry(task) end
     end

@@ -5,6 +5,8 @@
 --
 -- A *declaration* is a table with a limit's `name`, its `numbers`, the task's coalescing `rule` if it has one, and the `source`:
 -- 'worker' or 'producer'.
+--
+-- The *numbers* are a text with the limit's count, period and burst. A *rule* has the times by which a key is debounced.
 --#include "lane_list.lua"
 --#include "lane_name.lua"
 
@@ -17,7 +19,7 @@ local function open_declarations(records)
   local declarations = {}
   local now_ms = math.floor(records.now / 1000)
 
-  -- A task's rule belongs only to its keyed concurrency limit.
+  -- Whether the declaration changes the limit's rule. Of a task's limits, only the keyed concurrency limit stores the rule.
   local function has_new_rule(limit, declaration)
     return declaration.rule ~= limit.coalescing and position_of_lane(declaration.name) == KEYED_CONCURRENCY
   end
@@ -40,7 +42,7 @@ local function open_declarations(records)
     return has_new_rule(limit, declaration) and is_shorter(declaration.rule, limit.coalescing)
   end
 
-  -- Makes timers.lua visit all lanes of the limit that have a line.
+  -- Makes timers.lua visit each lane (key) of the limit at which tasks wait. The limit's `name` sorts before all its lanes.
   local function revisit_lanes(limit, name)
     if limit.waiting > 0 then limit.revisit_from = name end
   end
@@ -51,8 +53,9 @@ local function open_declarations(records)
     limit.coalescing = declaration.rule
   end
 
+  -- Puts the declared numbers in force, and restarts the count of looser declarations.
   local function apply_numbers(limit, declaration)
-    -- In both cases the lanes' timers are wrong.
+    -- The lanes' timers are wrong if the numbers have changed or the clock was set back.
     local has_changed = declaration.numbers ~= limit.numbers
     local was_clock_set_back = now_ms < limit.declared
     if has_changed or was_clock_set_back then revisit_lanes(limit, declaration.name) end
@@ -71,6 +74,7 @@ local function open_declarations(records)
     limit.disputed = limit.disputed + 1
   end
 
+  -- Applies a declaration to its limit, unless the one in force takes precedence.
   function declarations.declare(declaration)
     local limit = records.limit(declaration.name)
     local is_in_force = limit.source ~= nil

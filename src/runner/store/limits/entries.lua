@@ -3,7 +3,8 @@
 --#include "../includes/retry_field.lua"
 --#include "task_record.lua"
 
--- Appends a task with its permit, and returns the id that the entry has got. `fields` is a list, or only the message.
+-- Appends the task `id` with its permit, as the entry with the id `entry`. Returns the id that the entry has got.
+-- `fields` is only the message, or a list of fields and values that starts with 'payload' and the message.
 local function append_admitted(queue, entry, id, fields, permit)
   if is_message_only(fields) then
     return append(queue, entry, 'payload', fields, 'permit', permit, 'retry', first_retry_field(id))
@@ -11,5 +12,5 @@ local function append_admitted(queue, entry, id, fields, permit)
   return append(queue, entry, fields[1], fields[2], 'permit', permit, unpack(fields, 3))
 end
 
--- Whether an entry's list of fields and values has this permit.
+-- Whether an entry's list of fields and values has this permit. The fourth item is the value of the second field.
 local function has_permit(fields, permit) return fields[4] == permit end

@@ -14,6 +14,7 @@ local function is_still_fetched(queue, request)
   return deliveries == request.deliveries
 end
 
+-- Whether the task or its batch is cancelled.
 local function is_cancelled(queue, request)
   if redis.call('ZSCORE', queue.cancelled, request.id) then return true end
   return request.batch ~= '' and redis.call('ZSCORE', queue.cancelled, request.batch)
@@ -41,5 +42,6 @@ local function remove_entries(queue, requests)
   end
   redis.call('XACK', queue.stream, queue.group, unpack(entries))
   if queue.deletes then redis.call('XDEL', queue.stream, unpack(entries)) end
+  -- The index only speeds up searches, so an error is ignored.
   redis.pcall('ZREM', queue.index, unpack(members))
 end

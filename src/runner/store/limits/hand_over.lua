@@ -4,13 +4,17 @@
 --
 -- A *hand-over* is a table with the lane's `name`, its `limit` and the `tail` of its record; the `holder` that has ended; the
 -- `successor` with its `fields`; and the `next_in_line` after that. Tasks are given by their ids.
+--
+-- A *lane* is one key of a limit, and tasks wait in its *line* for a permit. Its *holder* is the task that it admitted last,
+-- whose entry the lane's record names. The *rules* are the general path, in rules.lua.
 --#include "../includes/lists.lua"
 --#include "entries.lua"
 --#include "lane_list.lua"
 --#include "lane_record.lua"
 --#include "task_record.lua"
 
--- Begins a hand-over for the end of this entry, if the lane's stored record allows one. Otherwise returns false.
+-- Returns a hand-over for the task that has ended, still without `fields` and `next_in_line`, or false if the task needs the
+-- rules. `name` is its lane's name, and `stored` that lane's record, if it has one.
 local function plan_for_lane(limits, name, stored, ended_entry, ended_id)
   if not stored then return false end
   -- A lane that this script has loaded may have changed.
@@ -20,12 +24,14 @@ local function plan_for_lane(limits, name, stored, ended_entry, ended_id)
 
   local limit = limits.limit_of(name)
   if limit.coalescing then return false end
-  -- Otherwise the limit has changed, and the end may not make room for exactly one task.
+  -- For a concurrency limit, `burst` is the number of permits. The end makes room for exactly one task only if exactly that
+  -- many are taken, which may not be so after the limit has changed.
   if admitted_in_tail(tail) ~= limit.burst then return false end
   return {name = name, limit = limit, tail = tail, holder = ended_id, successor = first}
 end
 
 -- Returns the possible hand-overs, and appends the ids of the other ended tasks to `others`. It writes nothing to Redis.
+-- `names`, `entries` and `ids` are parallel lists, with the lane, the entry and the id of each task that has ended.
 local function plan_hand_overs(limits, names, entries, ids, others)
   local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(names))
   local candidates, successors = {}, {}
@@ -71,9 +77,10 @@ local function write_hand_overs(limits, plan)
     push_pair(lanes, step.name, join_lane(entry, step.next_in_line, step.successor, step.tail))
     deleted[#deleted + 1] = step.holder
 
-    -- The limits' commit saves these.
+    -- `limits.commit` saves these changes. False takes the lane off the set of lanes that have a line.
     if not step.next_in_line then limits.held[step.name] = false end
     limit.waiting = limit.waiting - 1
+    -- `users` counts the records that need the limit, and the former holder's is deleted.
     limit.users = limit.users - 1
   end
   call_in_parts('HSET', queue.lanes, lanes)

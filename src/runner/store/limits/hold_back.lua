@@ -1,4 +1,5 @@
 -- Holds back those of some fetched tasks that are new to their limits and have to wait. It leaves the others unchanged.
+-- To *hold back* a task is to move it from the stream to the waiting line of a *lane*, which is one key of a limit.
 -- KEYS: those of `queue`.
 -- ARGV: those of `queue`; then a MessagePack list with, for each task, the list that `read_request` takes.
 -- Returns the positions of the tasks that it has held back, from 0, and the µs until the next timer.
@@ -27,7 +28,8 @@ local function read_request(values)
   }
 end
 
--- Returns the names of a list's lanes. It declares each list only once.
+-- Returns the names of a list's lanes. The first time, it also reports the list's limits as this worker's; see
+-- declarations.lua.
 local function declare_lanes(list)
   if not lanes_by_list[list] then lanes_by_list[list] = limits.declare_all(list, 'worker') end
   return lanes_by_list[list]
@@ -52,9 +54,10 @@ local function hold_back(request)
 
   local task = limits.new_task(request.id, request.entry)
   task.fields = fields
+  -- The task gets a copy, since the list of names is shared.
   limits.permits.set_lanes(task, {unpack(lane_names)})
   if limits.advance(task) then limits.admit(task) end
-  -- This tells `find_place` where to look first for the next task.
+  -- It waits at its first lane. The next task probably belongs right behind it, so `find_place` looks there first.
   if task.passed == 0 then limits.lane(task.lanes[1]).just_joined = task end
   return true
 end

@@ -5,12 +5,14 @@
 --
 -- An admitted entry's field `permit` has the same lines for its lanes, after a line with the entry's id.
 -- Every line ends with a newline.
+--
+-- A *lane* is one key of a limit. For a concurrency limit, the *burst* is how many tasks may run at once.
 --#include "lane_name.lua"
 
 -- The numbers of a concurrency limit of 1, and those of a limit that was removed.
 local ONE_AT_A_TIME, NO_LIMIT = '1 0 1', ''
 
--- Returns the µs between two starts (0 for concurrency), and the burst.
+-- Returns the µs between two starts (0 for concurrency), and the burst. `NO_LIMIT` has an infinite burst.
 local function read_numbers(numbers)
   local count, period, burst = string.match(numbers, '(%d+) (%d+) (%d+)')
   if not count then return 0, math.huge end
@@ -40,10 +42,11 @@ local function coalescing_rule(list) return string.match(list, '^coalesce (%S+)'
 -- Whether this text may contain the list of a coalescing task. It saves decoding the text.
 local function may_coalesce(text) return string.find(text, 'coalesce ', 1, true) end
 
--- If a task coalesces and has no other limit, returns its rule and its name.
+-- If a task coalesces and has no other limit, returns its rule and its name. `1 0 1` is `ONE_AT_A_TIME`, and a lane's name
+-- starts with the task's name and a tab.
 local function read_coalescing_only(list) return string.match(list, '^coalesce (%S+)\n1 0 1 ([^\t]*)[^\n]*\n$') end
 
--- The lane in a list that `read_coalescing_only` accepts. It is quicker than a pattern.
+-- The lane in a list of the form `coalesce <rule>\n1 0 1 <lane>\n`. Cutting it out is quicker than a pattern.
 local function only_lane_in(list, rule)
   local prefix_length = #'coalesce ' + #rule + #'\n1 0 1 '
   return string.sub(list, prefix_length + 1, -2)

@@ -6,6 +6,8 @@
 --
 -- The position is a digit: 1 for `concurrency_by` or `coalesce_by`, 2 for `rate_limit_by`, 3 for `concurrency` and 4 for
 -- `rate_limit`. A task passes its lanes in that order. A function that takes a lane's name also takes a limit's.
+--
+-- A *lane* is one key of a limit. A task with both keyed limits may also wait in a lane for that *pair* of keys.
 local KEYED_CONCURRENCY, KEYED_RATE, LAST_POSITION = 1, 2, 4
 
 -- The name of the task that a lane limits.

@@ -22,6 +22,11 @@
 --
 -- Times are Unix µs. Empty groups at the end are left out. Only a coalescing key has the last three groups, which
 -- ../coalesce.rs explains. Older releases ignore and drop the values that they do not know.
+--
+-- Add a new value at the very end, since all releases read by position. If the value must keep the record of an idle lane from
+-- being deleted, also add it to `is_needed` in writer.lua.
+--
+-- A *lane* is one key of a limit. Tasks wait in its *line* for a *permit* to run.
 --#include "../../../lua/time.lua"
 
 -- Whether the lane's `latest` task is its *holder*. The lane then names that task's entry, and the task's record may be stale.
@@ -31,6 +36,7 @@ local function has_holder(lane) return lane.entry ~= false end
 local function held_until(lane) return math.max(lane.quiet_until or 0, lane.postponed_until or 0) end
 
 -- Reads the last three groups of a record into the lane.
+-- `text` is the rest of the record after `saved_at`.
 local function decode_coalescing(lane, text)
   local quiet_until, deadline, place, held_since, postponed_until, newest, ended_at =
     string.match(text, ' (%d*) (%d*) (%S*) ?(%d*) ?(%d*) ?(%S*) ?(%d*)')
@@ -59,6 +65,7 @@ local function decode_lane(stored, limit, now)
     latest = latest ~= '' and latest,
     first = has_line and first,
     last = has_line and last,
+    -- writer.lua uses this to tell whether the line has appeared or emptied.
     had_line = has_line,
     admitted = tonumber(admitted),
     timer = tonumber(timer) or 0,
@@ -94,6 +101,7 @@ local function encode_coalescing(lane)
   return quiet_time .. ' ' .. (lane.place or '') .. tail
 end
 
+-- Returns a lane's record. `now` becomes its `saved_at`.
 local function encode_lane(lane, now)
   local coalescing = encode_coalescing(lane)
   local rate = ''

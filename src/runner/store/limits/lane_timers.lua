@@ -1,4 +1,6 @@
 -- A lane's *timer* says when timers.lua has to visit it: to admit a task, or to delete its record. Times are Unix µs.
+--
+-- A *lane* is one key of a limit, and tasks wait in its *line*. A rate limit regains room for one task every `interval` µs.
 --#include "../includes/emptied.lua"
 --#include "lane_record.lua"
 --#include "scores.lua"
@@ -12,17 +14,19 @@ local function open_timers(records, permits, writer)
 
   -- When the first task in the lane's line can be admitted.
   local function admission_time(lane)
+    -- This is in the future only for a key that is debounced or postponed.
     local opens_at = held_until(lane)
     if opens_at <= now then
       local missing_room = math.max(1 - permits.room(lane), 0)
       return now + missing_room * lane.limit.interval
     end
-    -- An earlier timer stays. An instance that wakes and finds none due assumes that another instance runs the timers.
+    -- Keep an earlier timer. An instance that woke for it and found none due would assume that another one runs the timers.
     if lane.timer > now then return math.min(lane.timer, opens_at) end
     return opens_at
   end
 
-  -- When to check whether a coalescing key's last run can be forgotten. The pauses grow, since a backlog can need it for long.
+  -- When to check whether a coalescing key still has to remember its last run, which keeps older tasks from running. A backlog
+  -- can need that for long, so the pause is twice the time since the run. A timer that is not due yet stays.
   local function forgetting_time(lane)
     local ONE_HOUR = 3.6e9
     if lane.timer > now then return lane.timer end
@@ -36,6 +40,7 @@ local function open_timers(records, permits, writer)
     if waits_only_for_time then return admission_time(lane) end
     -- The start or the end of an admitted task will load the lane.
     if lane.admitted > 0 then return 0 end
+    -- A coalescing key still remembers its last run.
     if lane.newest then return forgetting_time(lane) end
     -- The record is deleted once the burst has refilled.
     if lane.spent > 0 then return next_whole_second(now + lane.spent * lane.limit.interval) end

@@ -1,5 +1,8 @@
 -- A lane's line: its held-back tasks, as a doubly linked list of their records. The first one's `before` is meaningless,
 -- so that taking a task from the front changes no other.
+--
+-- A *lane* is one key of a limit. It has the ids of its `first` and `last` task, and each task those `before` and `after` it.
+-- `limits.peek` only reads a task, while `limits.task` loads it so that changes are saved.
 --#include "../includes/ids.lua"
 --#include "task_record.lua"
 
@@ -57,8 +60,8 @@ local function connect(limits, lane, ahead_id, behind_id)
   end
 end
 
--- Adds a task to a line. Its first lane is in dispatch order. In a later one it goes to the back, or the oldest key would
--- always go first; or, if `ahead` is given, right behind that task.
+-- Adds a task to a line. If it has passed no lane yet, it is inserted in dispatch order. In a later lane it goes right behind
+-- the task `ahead`, or by default to the back: in dispatch order, the key with the oldest backlog would always go first.
 local function join_line(limits, lane, task, ahead)
   local ahead_id, behind_id
   if task.passed == 0 then

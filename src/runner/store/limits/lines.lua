@@ -1,4 +1,5 @@
 -- Reads the front of some lines: the first 100, and those of the permits that have been held for longest.
+-- A *lane* is one key of a limit, and tasks wait in its *line* for a permit. Here, a *holder* is any task that has a permit.
 -- KEYS: the index of the retries, the limits' keys.
 -- ARGV: the ids of tasks that have been running for long.
 -- Returns for each line its lane, its limit, its first task's first entry, its number of permits; a list of some of
@@ -30,6 +31,7 @@ local function add_row(name)
   local stored_limit = redis.call('HGET', limit_keys.limits, limit_of_lane(name))
   if not stored_limit then return end
 
+  -- `add_holder` fills this list later.
   local holders = {}
   holders_by_lane[name] = holders
   table.insert(rows, {name, stored_limit, first.first_entry, lane.admitted, holders, digits(held_until(lane))})

@@ -3,6 +3,9 @@
 --
 -- So that a whole backlog does not change lines, the task first needs a permit of its *pair's* lane, which is a further key of
 -- its concurrency limit. While it waits, its first two lanes are therefore the pair's lane and the full one.
+--
+-- The keyed limits are `concurrency_by` and `rate_limit_by`, and a *lane* is one key of a limit. A task has the permits of the
+-- first `task.passed` of its at most four lanes. `permits.release(task, 0)` gives them all back.
 --#include "lane_name.lua"
 --#include "line.lua"
 --#include "task_record.lua"
@@ -13,6 +16,7 @@ local function open_key_pairs(records, permits)
   -- Whether the task has yet to take two permits together.
   function key_pairs.applies_to(task)
     if task.passed >= 2 then return false end
+    -- Its first lane is a pair's lane, so it already waits for both.
     if split_pair(task.lanes[1]) then return true end
     local has_both_keys = position_of_lane(task.lanes[2]) == KEYED_RATE
     -- A concurrency limit of 1 keeps the order, so it has to hold back the other tasks of its key.
@@ -21,7 +25,7 @@ local function open_key_pairs(records, permits)
 
   local function replace_first_lanes(task, first, second) permits.set_lanes(task, {first, second, task.lanes[3], task.lanes[4]}) end
 
-  -- Makes the task wait for the full lane, or before that for its pair's lane.
+  -- Puts the task into the line of the full lane. If it cannot get a permit of its pair's lane, it waits in that line instead.
   local function wait_for(task, pair_lane, full_name)
     replace_first_lanes(task, pair_lane.name, full_name)
     if task.passed == 0 and permits.is_free(pair_lane) then permits.grant(pair_lane, task) end
@@ -36,7 +40,8 @@ local function open_key_pairs(records, permits)
     permits.grant(records.lane(second), task)
   end
 
-  -- Gives the task both permits and returns true, or puts it into a line and returns false. `turn` is as for `permits.is_free`.
+  -- Gives the task both permits and returns true, or puts it into a line and returns false. `turn` is the lane whose line it
+  -- has just left, if any. There it may go ahead of the tasks that still wait.
   function key_pairs.pass(task, turn)
     local first, second = split_pair(task.lanes[1])
     if not first then

@@ -2,18 +2,23 @@
 --
 -- A concurrency limit's permit lasts until the task ends. A rate limit's lasts until the task's start is *charged*, which adds
 -- it to the lane's `spent`. Until then the permit reserves a part of the burst, so that admitted tasks cannot pile up.
+--
+-- A *lane* is one key of a limit. Its limit's `burst` is how many permits it has, and `admitted` counts those that are taken. A
+-- task has passed the first `task.passed` of its lanes.
 --#include "lane_name.lua"
 --#include "lane_record.lua"
 
 local function open_permits(records)
   local permits = {}
 
+  -- Adds `change` to the number of taken permits, in the lane and in its limit's total.
   local function count_admitted(lane, change)
     lane.admitted = math.max(lane.admitted + change, 0)
-    -- A task with the permit of a pair's lane has not passed the limit yet.
+    -- A pair's lane only queues tasks in front of two keyed limits (see pairs.lua), so its permits are not in the total.
     if not lane.is_pair then lane.limit.admitted = math.max(lane.limit.admitted + change, 0) end
   end
 
+  -- Adds `change` to the reference count of each lane's limit. A limit without users is deleted.
   local function count_users(lane_names, change)
     for i = 1, #lane_names do
       local limit = records.limit_of(lane_names[i])
@@ -56,7 +61,8 @@ local function open_permits(records)
 
   -- Gives a task the permit of its next lane.
   function permits.grant(lane, task)
-    -- The lane can name only one task. Loading its holder moves what the lane knows into that task's own record.
+    -- The lane may store the entry id of the last task that it admitted, its *holder*. Loading that task moves the id into the
+    -- task's own record, so that the lane can drop it.
     if has_holder(lane) then records.task(lane.latest) end
     lane.entry = false
     lane.latest = task.id

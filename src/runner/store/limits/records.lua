@@ -1,4 +1,8 @@
 -- Loads the records of a queue's limits. Each is read once and then changed in memory, until writer.lua saves them all.
+--
+-- A *lane* is one key of a limit. A *held-back* task waits for one outside the stream, so its record keeps its entry's
+-- `fields`. An *admitted* task is in the stream, and has a *check*: a time at which repair.lua verifies that it still exists.
+-- A lane's *holder* is its last admitted task, for as long as that task's entry id and check are stored under the lane's name.
 --#include "../../../lua/time.lua"
 --#include "../includes/emptied.lua"
 --#include "lane_name.lua"
@@ -58,6 +62,7 @@ local function limit_records(keys)
     if lanes[name] then return lanes[name] end
     local limit = records.limit(limit_of_lane(name))
     local stored = redis.call('HGET', keys.lanes, name)
+    -- `users` counts the records that need the limit.
     if not stored then limit.users = limit.users + 1 end
 
     local lane = decode_lane(stored, limit, now)
@@ -84,6 +89,7 @@ local function limit_records(keys)
     task.after = nil
     records.checks[task.id] = records.first_check
 
+    -- The lane now has no holder. False makes the writer remove the lane's check.
     lane.entry = false
     records.checks[lane.name] = false
   end
@@ -110,7 +116,8 @@ local function limit_records(keys)
     return read_task(id)
   end
 
-  -- Creates a task without lanes.
+  -- Creates a task without lanes. `entry` is the id of its present entry. `first_entry` decides its place among waiting tasks,
+  -- and is only needed if the task had an earlier entry.
   function records.new_task(id, entry, first_entry)
     tasks[id] = {id = id, entry = entry, first_entry = first_entry or entry, lanes = {}, passed = 0}
     return tasks[id]
@@ -119,9 +126,11 @@ local function limit_records(keys)
   -- The list of a held-back task's fields and values.
   function records.list_fields(task) return load_fields(keys.tasks, task.id, task.fields) end
 
-  -- Returns that list, and removes the fields from the task, which is then no longer held back.
+  -- Removes a held-back task's fields from its record, and returns them as a list of fields and values for a stream entry. The
+  -- task then no longer counts as held back.
   function records.take_fields(task)
     local list = records.list_fields(task)
+    -- Large fields are stored under a name of their own in the hash. False makes the writer delete them.
     if is_stored_apart(task.fields) then records.apart[apart_name(task.id)] = false end
     task.fields = nil
     return list

@@ -1,6 +1,8 @@
 -- Does one step of the search for permits whose task is gone, and releases them. Go and older releases end a task
 -- without releasing its permits, retry it without recording where it is, and start it without charging its rates.
 -- It also moves the strays that have a check to the stream, where they ask for their permits.
+-- A *check* is a time at which to verify that a task still exists. Setting it to false in `limits.checks` removes it. A *stray*
+-- is a task that a failed script has left outside the stream, and in no limit's waiting line.
 -- KEYS: those of `queue`; then retries.
 -- ARGV: a seed for ids; then group, the state of an unfinished search (empty at first).
 -- Returns the state for the next step, or nil if nothing is left to do for now. If Redis has lost some of the records,
@@ -57,6 +59,7 @@ end
 
 -- Whether a consumer has this entry, or it still waits in the stream.
 local function is_unfinished(entry)
+  -- This is its XPENDING row: empty if the entry was never delivered, and missing if it was acknowledged.
   local pending = stream.open(entry)
   if not pending then return false end
   local is_delivered = pending[1] ~= nil
@@ -84,6 +87,7 @@ local function check_task(id)
   elseif not task or is_held_back(task) then
     limits.checks[id] = false
   elseif is_unfinished(task.entry) then
+    -- The older the entry, the less often it is checked.
     local pause = math.min(age_of(task.entry) / 2, LONGEST_PAUSE)
     limits.check_after(task, now + pause)
   else
@@ -91,7 +95,8 @@ local function check_task(id)
   end
 end
 
--- A holder is checked under its lane's name, which stays listed while the permit passes from task to task.
+-- Runs a check that is listed under a lane (one key of a limit). It is for the lane's *holder*: the `latest` task to get a
+-- permit, whose entry the lane names. The permit may have changed hands, so the check is put off if that entry is new.
 local function check_holder(lane)
   local is_too_early = has_holder(lane) and age_of(lane.entry) < FIRST_CHECK
   if is_too_early then
@@ -102,6 +107,7 @@ local function check_holder(lane)
   if has_holder(lane) then check_task(lane.latest) end
 end
 
+-- Runs the checks that are due, within the budget. Each is listed under a task's id or a lane's name.
 local function run_due_checks()
   local due = redis.call('ZRANGE', queue.checks, '-inf', to_score(now), 'BYSCORE', 'LIMIT', 0, BUDGET_TASKS)
   for _, member in ipairs(due) do
@@ -122,7 +128,7 @@ local function scan_retries()
 
     local id = id_in_retry_member(member)
     if missing[id] then
-      -- It has started and failed on an instance that has recorded neither.
+      -- It ran on an instance that does not update the limits. Count its start against its rates, and record its failure.
       missing[id] = nil
       limits.permits.charge(limits.task(id))
       limits.task_failed(id, math.max(read_score(due), now / 1000))

@@ -1,5 +1,8 @@
 -- Recovers from the loss of some of the limits' keys, as in an eviction or a failover during a slot's move, and from a
 -- script that has written only some of them.
+--
+-- A *held-back* task waits outside the stream. Any other has its permits, and needs a *check*: a time at which repair.lua
+-- verifies that it still exists.
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
 --#include "line.lua"
@@ -36,7 +39,8 @@ local function return_to_stream(queue, limits, tasks)
   local bytes_left = BUDGET_BYTES
   for _, task in ipairs(tasks) do
     if bytes_left <= 0 then return moved, false end
-    -- A holder's stale record can name fields that were deleted when it entered the stream.
+    -- hand_over.lua moves a task to the stream without updating its record. If the record names separately stored fields that
+    -- are gone, there is nothing to move.
     local is_stale = is_stored_apart(task.fields) and not redis.call('HGET', queue.tasks, apart_name(task.id))
     if not is_stale then
       append(queue, next_id(queue), unpack(limits.list_fields(task)))

@@ -1,7 +1,8 @@
 --#include "lane_name.lua"
 --#include "task_record.lua"
 
--- The lane that a held-back task waits for. Behind others with the same pair of keys, that is the full one of the two.
+-- The lane (one key of a limit) that a held-back task waits for. A task with two keyed limits may wait in a lane for that pair
+-- of keys. This then returns the concurrency lane if all its permits are taken, or else the rate lane.
 local function blocking_lane(records, task)
   local lane = records.lane(next_lane(task))
   if not lane.is_pair then return lane end
@@ -17,6 +18,7 @@ end
 local function limited_row(records, task, fields)
   local lane = blocking_lane(records, task)
   local stored_limit = redis.call('HGET', records.keys.limits, limit_of_lane(lane.name))
+  -- The limit's record, the task's id, and the end of the postponement. False keeps the position of a missing value.
   local reason = {stored_limit, lane.latest, false}
   if lane.admitted == 0 and lane.postponed_until then reason = {stored_limit, false, lane.postponed_until} end
   return {'limited', {task.first_entry, fields}, lane.name, reason}

@@ -1,5 +1,8 @@
 -- What happens to a limited task when it is added, starts, fails and ends. ../limits.rs has the design, and lists the parts.
 -- These functions change the records only in memory. A script calls `limits.commit` last.
+--
+-- A *lane* is one key of a limit. A task needs a *permit* from each of its lanes, and is then *admitted* to the stream. Until
+-- then it is *held back* in a lane's *line*. A *lane list* is a text with a task's lanes and their limits.
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
 --#include "commit.lua"
@@ -65,6 +68,7 @@ local function open_limits(queue)
   end
 
   -- Declares the limits of a lane list, and returns the names of its lanes.
+  -- `source` is 'worker' or 'producer'; declarations.lua decides whose numbers apply.
   function limits.declare_all(list, source)
     declarations = declarations or open_declarations(limits)
     return declarations.declare_all(list, source)
@@ -74,6 +78,7 @@ local function open_limits(queue)
   -- `turn` is the lane whose line it has just left, if any.
   function limits.advance(task, turn)
     if #task.lanes > 1 then
+      -- A task with two keyed limits may have to take both permits together.
       key_pairs = key_pairs or open_key_pairs(limits, permits)
       if key_pairs.applies_to(task) and not key_pairs.pass(task, turn) then return false end
     end
@@ -115,7 +120,8 @@ local function open_limits(queue)
     return task
   end
 
-  -- Charges a task that has started from this entry without asking. It is safe to repeat.
+  -- Counts a task's start against its rate limits, if `entry` is still its entry. This is for a task that has started with the
+  -- permit in that entry, without calling start.lua. It is safe to repeat.
   function limits.charge(id, entry)
     local task = limits.admitted_task(id)
     if task and task.entry == entry then permits.charge(task) end
@@ -126,7 +132,7 @@ local function open_limits(queue)
 
   -- Removes a task with its permits and its place in a line. If it was held back, returns its list of fields.
   function limits.remove(task)
-    -- A stray is in no line and no count.
+    -- A failed script can leave a *stray*: a held-back task that is in no line, and that its limits have not counted.
     if not is_stray(limits, task) then
       if is_waiting(task) then leave_line(limits, limits.lane(next_lane(task)), task) end
       permits.forget_user(task)
@@ -134,6 +140,7 @@ local function open_limits(queue)
 
     local fields
     if is_held_back(task) then fields = limits.take_fields(task) end
+    -- It keeps no permit. False makes the commit delete its record, and its scheduled check by repair.lua.
     permits.release(task, 0)
     limits.tasks[task.id] = false
     limits.checks[task.id] = false
@@ -156,9 +163,10 @@ local function open_limits(queue)
       return
     end
 
+    -- It keeps only its first permit.
     permits.release(task, 1)
     task.entry = new_entry or task.entry
-    -- A coalescing key has had its turn in the stream.
+    -- A coalescing key keeps its `place` in the stream only until one of its tasks runs.
     first_lane.place = nil
     limits.check_after(task, due_ms * 1000)
   end

@@ -1,4 +1,6 @@
 -- Decides whether a fetched task may start. If it has to wait, this moves it out of the stream.
+-- A task needs a *permit* from each of its *lanes* (one key of a limit), and has `passed` those that gave it one. While it
+-- waits outside the stream, it is *held back*. To *charge* a start is to count it against the task's rate limits.
 -- KEYS: those of `queue`.
 -- ARGV: those of `queue`; then those of `request`, with 1 or 0 for each flag. fetched.lua explains those without a comment.
 -- Returns the name of an `Admission`, and the µs until the next timer.
@@ -47,6 +49,7 @@ local function has_other_copy(task)
 
   -- In a stream that keeps finished entries, finding the other one proves nothing.
   if not queue.deletes then return false end
+  -- The range is empty if the other entry comes before this one.
   local has_later_entry = redis.call('XRANGE', queue.stream, '(' .. request.entry, other, 'COUNT', 1)[1]
   return has_later_entry and redis.call('XRANGE', queue.stream, other, other)[1]
 end
@@ -62,7 +65,7 @@ end
 local function merge_lanes(stored_names, declared_names)
   local by_position = {}
   for _, name in ipairs(stored_names) do
-    -- A pair's lane stands for the first of its two lanes.
+    -- Each kind of limit has a fixed position. A name that joins two lanes (see pairs.lua) stands for the first of them.
     by_position[position_of_lane(name)] = split_pair(name) or name
   end
   for _, name in ipairs(declared_names) do by_position[position_of_lane(name)] = name end
@@ -94,6 +97,7 @@ local function update_lanes(task, names)
 end
 
 -- Lets the task run or holds it back, saves that with `commit`, and returns the script's reply.
+-- The reply 'gone' tells the worker not to run the entry.
 local function finish(task, may_run, commit)
   if may_run then
     if request.is_charged then permits.charge(task) end
@@ -105,6 +109,7 @@ local function finish(task, may_run, commit)
   local fields = fields_to_hold(queue, request)
   -- Whoever reclaims a deleted entry reports it.
   if not fields then return {'gone', false} end
+  -- With its fields in its record, the task is held back. repair.lua then need not check that its entry exists.
   task.fields = fields
   limits.checks[task.id] = false
   commit()
@@ -115,6 +120,7 @@ end
 -- Decides for a coalescing task that is new to its key. It may end older tasks, or be outdated itself.
 local function enter_key(task)
   local endings = open_endings(queue)
+  -- A requeued task must not count as new just because its entry is.
   if request.has_come_back then task.order = fallback_order(task.id) end
   local batch = request.batch ~= '' and request.batch
   local outcome = open_coalescing(queue, endings).enter(task, batch)

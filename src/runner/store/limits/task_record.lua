@@ -14,6 +14,8 @@
 --
 -- `fields` has one of three forms: the list of the entry's fields and values; only the message, for a new task without other
 -- fields; or their size, if they are *stored apart* in the same hash, under the task's id and a space.
+--
+-- A *lane* is one key of a limit. A *held-back* task waits outside the stream, in a lane's *line*.
 --#include "../includes/lists.lua"
 --#include "../includes/retry_field.lua"
 
@@ -45,8 +47,10 @@ end
 
 -- Turns a new task's list of fields and values, which starts with its message, into its record's `fields`.
 local function stored_fields(id, list)
+  -- The list is just 'payload' and the message.
   if #list <= 2 then return list[2] end
   local fields = {unpack(list)}
+  -- This field carries the task's id, which may differ from that of its entry.
   push_pair(fields, 'retry', first_retry_field(id))
   return fields
 end
@@ -114,7 +118,7 @@ local function read_waiting_task(stored)
   return fields, second_lane ~= nil, after
 end
 
--- The id of a task's entry. The record may be missing.
+-- The id of a task's entry, which is its record's first value. If that is false or the record is missing, it is the task's id.
 local function entry_in_task(id, stored)
   local entry = cmsgpack.unpack(stored or '')
   return entry or id

@@ -1,4 +1,6 @@
 -- Declares an instance's limits, and admits from the lanes whose timer is due or whose limit has changed.
+-- A *lane* is one key of a limit, and tasks wait in its *line*. To *declare* a limit is to report how this instance has
+-- configured it; declarations.lua decides whose numbers apply.
 -- KEYS: those of `queue`.
 -- ARGV: a seed for ids; then the group, and a JSON object with the lane list of each task that the instance runs.
 -- Returns how many lanes it visited, and the µs until the next timer.
@@ -36,6 +38,7 @@ local function declare(name)
 end
 
 -- After a limit has changed, loads its next lanes that have a line. The commit then admits from them and corrects their timers.
+-- `limit.revisit_from` is the cursor, and becomes nil after the last lane.
 local function revisit(name, limit)
   while limit.revisit_from and revisited < MOST_LANES do
     local from, to = '(' .. limit.revisit_from, '(' .. end_of_lanes(name)
@@ -60,6 +63,7 @@ local function may_get_older_task(lane)
   local oldest_id = oldest_unfinished_id()
   local has_entries = oldest_id ~= nil
   if has_entries and is_before(oldest_id, id_after(lane.ended_at)) then return true end
+  -- A task whose payload no instance could read yet may also turn out to have this key.
   return awaits_keyless(limits, lane, has_entries)
 end
 

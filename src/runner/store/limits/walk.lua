@@ -1,5 +1,7 @@
 -- Visiting the held-back tasks in steps, lane by lane. A cursor is empty at first. Later it has three MessagePack values: a
 -- lane's name, the id of the last task that was visited, and the id of the next one in its line.
+--
+-- A *lane* is one key of a limit. *Held-back* tasks wait in its *line*, a list that is linked by each task's `after`.
 --#include "../includes/lists.lua"
 --#include "task_record.lua"
 

@@ -1,4 +1,7 @@
 -- Saves the records that records.lua has loaded, and deletes those that are no longer needed.
+--
+-- A *lane* is one key of a limit. The sorted set `limit-held` lists the lanes that have a *line* of waiting tasks. A limit's
+-- `users` count the records that need it.
 --#include "../includes/lists.lua"
 --#include "lane_record.lua"
 --#include "limit_record.lua"
@@ -8,7 +11,8 @@ local function open_writer(records)
   local writer = {}
   local keys = records.keys
 
-  -- Takes a table by name. Returns the arguments for HSET, and for HDEL the names whose item or encoding is missing.
+  -- Encodes a table of items by name. Returns the names and values for HSET, and the names for HDEL. An item is deleted if it
+  -- is false, or if `encode` returns nil.
   local function encode_all(items, encode)
     local written, deleted = {}, {}
     for name, item in pairs(items) do
@@ -28,13 +32,14 @@ local function open_writer(records)
     call_in_parts('HDEL', key, deleted)
   end
 
-  -- Returns a task's record, and notes any fields that have to be stored apart.
+  -- Returns a task's record. Large fields are stored apart from it, so this adds them to `records.apart` for saving.
   local function prepare_task(task)
     local record, apart = encode_task(task)
     if apart then records.apart[apart_name(task.id)] = apart end
     return record
   end
 
+  -- Writes and deletes the tasks' records, and the large fields that are stored apart from them in the same hash.
   local function save_tasks()
     local written_tasks, deleted_tasks = encode_all(records.tasks, prepare_task)
     local written_fields, deleted_fields = encode_all(records.apart, function(packed) return packed end)
@@ -47,12 +52,14 @@ local function open_writer(records)
 
   -- Returns a lane's record, or nil if it has nothing to remember. It also updates `limit-held` and its limit's users.
   local function prepare_lane(lane)
+    -- '0' is the score with which the lane is added, and false removes it.
     if lane.first and not lane.had_line then records.held[lane.name] = '0' end
     if lane.had_line and not lane.first then records.held[lane.name] = false end
 
     local has_tasks = lane.admitted > 0 or lane.first
     if not has_tasks then lane.postponed_until = nil end
 
+    -- An idle lane still has to remember a rate's recent starts (`spent`), and a coalescing key's last run (`newest`).
     local is_needed = has_tasks or lane.spent > 0 or lane.newest
     if is_needed then return encode_lane(lane, records.now) end
     lane.limit.users = lane.limit.users - 1

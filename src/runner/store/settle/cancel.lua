@@ -61,7 +61,8 @@ local function cancel(task)
   return 'removed'
 end
 
--- The wanted task as `endings.add` takes it. Nil unless this is its entry, and it has not ended.
+-- Returns the task with the id `wanted`, as `endings.add` takes it. Nil if this entry has another task, belongs to another
+-- group, or was acknowledged.
 local function task_in_entry(wanted, entry, fields)
   local task_id, is_ours = stream.task(entry, fields)
   if task_id ~= wanted or not is_ours then return nil end
@@ -74,7 +75,7 @@ local function task_in_entry(wanted, entry, fields)
   return task
 end
 
--- Like `task_in_entry`, but reads the entry. `entry_id` may be nil.
+-- Reads an entry, and returns its task if that has the id `wanted` and has not ended. `entry_id` may be nil.
 local function task_at(wanted, entry_id)
   local entry = entry_id and redis.call('XRANGE', stream.key, entry_id, entry_id)[1]
   if not entry then return nil end
@@ -105,11 +106,12 @@ local function look_up(wanted)
   end
 
   local likely_entry = record and record.entry
+  -- A task's id is usually that of its first entry.
   if not likely_entry and is_entry_id(wanted) then likely_entry = wanted end
   return task_at(wanted, likely_entry) or look_up_in_indexes(wanted)
 end
 
--- The id of the batch of a task from `look_up`, if it is a member of one.
+-- The id of a task's batch, if it has one. A task that a limit holds back has its fields in its `record`.
 local function batch_of_task(task)
   local fields = task.fields or queue.opened_limits.list_fields(task.record)
   local tag = tag_of(fields)
@@ -165,7 +167,7 @@ end
 -- Searches one step of the stream, and cancels the task if it is there. Returns the script's reply, or nil at the stream's end.
 local function search_stream(from)
   local task
-  -- Whoever cancels a list of tasks asks for the following ones next, so they are indexed.
+  -- A caller that cancels many tasks probably asks for the following ones next, so index those to save further searches.
   local following = {}
   local last, has_more = walk_stream('XRANGE', stream.key, from, '+', BUDGET_ENTRIES, function(entry, fields)
     if not task then
@@ -173,6 +175,7 @@ local function search_stream(from)
       return
     end
     local task_id, is_ours = stream.task(entry, fields)
+    -- A task whose id is that of its entry is found without the index.
     local needs_index = task_id ~= entry and is_ours and stream.open(entry)
     if needs_index then push_pair(following, task_id, entry) end
   end)
@@ -186,7 +189,7 @@ local function search_stream(from)
   return nil
 end
 
--- Takes the request back after a search that has found nothing. Returns the script's reply.
+-- Removes the cancellation request that was stored when the search began, after finding nothing. Returns the script's reply.
 local function withdraw_request()
   if redis.call('ZREM', queue.cancelled, id) == 1 then return 'none' end
   -- The id is gone, so an instance has ended the task meanwhile.

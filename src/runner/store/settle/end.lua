@@ -1,5 +1,8 @@
 -- The one way out of the queue. A script calls `endings.add` for each task, which writes nothing, and then `endings.commit`.
 -- One that also writes by itself calls `endings.check` in between, before its own first write.
+--
+-- A *follow-up* is a task that another one dispatches by succeeding. A *workflow tag* links a task to its batch or its result.
+-- *Upkeep* is the background work that an instance does for the queue later, such as releasing locks.
 --#include "../../../lua/time.lua"
 --#include "../finished/keep.lua"
 --#include "../includes/access.lua"
@@ -42,7 +45,8 @@ local function release_locks(queue, locks, lock_keys)
   return true
 end
 
--- `eval_ending` explains `queue`. A script in which tasks succeed or become dead letters passes `open_dead_keys`' result.
+-- Returns `endings`. `queue` comes from `new_queue`. The optional `lock_keys` are the unique locks among the script's KEYS. A
+-- script in which tasks succeed or become dead letters passes the result of `open_dead_keys` as `dead_keys`.
 local function open_endings(queue, lock_keys, dead_keys)
   local removals = open_removals(queue)
   local key_exists = removals.key_exists
@@ -95,18 +99,21 @@ local function open_endings(queue, lock_keys, dead_keys)
     local needs_name = queue.results ~= ''
     local message = value_of(task.fields, 'payload') or ''
     local head = {}
+    -- The head is the message without its payload. A plain message has no lock, so it is parsed only for the name.
     if needs_name or not is_plain_message(message) then head = parse_head(message) end
     task.name = head.task_name
 
+    -- A unique task without a key of its own is locked under its name.
     local lock_name = head.unique_key
     if type(lock_name) ~= 'string' or lock_name == '' then lock_name = head.task_name end
     local has_lock = head.unique == true and type(lock_name) == 'string' and type(head.unique_lock_value) == 'string'
     if has_lock then endings.release_lock(lock_name, head.unique_lock_value) end
   end
 
-  -- Keeps a task among the finished ones, and counts it if it was replaced.
+  -- Adds a task to the finished tasks if the queue retains those, and counts it if a newer task has replaced it.
   local function note_outcome(task)
     local outcome = task.outcome or 'cancelled'
+    -- `task.queue` is set only for a follow-up that was meant for another queue.
     local is_in_this_queue = task.id and not task.queue
     if finished and is_in_this_queue and outcome ~= 'dead' then finished.add(task, outcome) end
 
@@ -179,8 +186,10 @@ local function open_endings(queue, lock_keys, dead_keys)
     is_checked = true
   end
 
-  -- Writes everything, and returns whether the queue needs upkeep. All arguments are optional: a script that has given a task's
-  -- `lane` passes `hand_over` as `pass_permits`, and one whose caller waits for the limits' next timer passes `is_quiet`.
+  -- Writes everything, and returns whether the queue needs upkeep. All arguments are optional.
+  --   follow_ups      the follow-ups to dispatch, from `open_follow_ups`
+  --   pass_permits    the function `hand_over`; required if a task was added with a `lane`
+  --   is_quiet        true if the caller waits for the limits' next timer itself, so that no instance is woken
   function endings.commit(follow_ups, pass_permits, is_quiet)
     endings.check(true)
     if limited then limited.forget_runs_if_drained(#removals.deleted) end

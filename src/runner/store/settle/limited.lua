@@ -1,4 +1,8 @@
 -- The part of end.lua for a queue that has limits: it frees permits, and records the runs of coalescing tasks.
+--
+-- A *lane* is one key of a limit. Its *holder* is the last task that it admitted, whose permit the shortcut `hand_over` can
+-- pass straight to the next task. A coalescing lane remembers its `newest` run, so that it can drop older tasks that arrive
+-- late.
 --#include "../coalesce/key.lua"
 --#include "../coalesce/keyless.lua"
 --#include "../limits/lane_name.lua"
@@ -33,6 +37,7 @@ local function open_limited_endings(queue, endings, dead_keys)
   -- Notes a task of `endings.add`, whose permits `limited.free_permits` will free.
   function limited.add(task)
     local has_run = task.outcome and task.outcome ~= 'cancelled'
+    -- A plain limit does not coalesce, so there is no run to record.
     local has_plain_limit = task.lane and plain_limit and is_lane_of(task.lane, plain_limit)
     if has_run and not has_plain_limit then note_run(task) end
 
@@ -50,11 +55,13 @@ local function open_limited_endings(queue, endings, dead_keys)
   function limited.forget_runs_if_drained(deleted_count)
     if #noted_lanes == 0 or stream_length > deleted_count then return end
     for _, lane in ipairs(noted_lanes) do
+      -- The run is still needed if a retry whose key no instance could read yet may belong to this lane.
       if not awaits_keyless(queue.opened_limits, lane) then lane.newest = nil end
     end
   end
 
-  -- `pass_permits` is the shortcut `hand_over`. It adds the holders that it cannot deal with to `other_ids`.
+  -- Frees the permits of all noted tasks. `pass_permits` is `hand_over`, which adds the tasks that it cannot handle to
+  -- `other_ids`.
   function limited.free_permits(limits, pass_permits)
     if #holder_ids > 0 then pass_permits(limits, holder_lanes, holder_entries, holder_ids, other_ids) end
     for _, id in ipairs(other_ids) do limits.task_ended(id) end

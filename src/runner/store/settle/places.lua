@@ -6,6 +6,7 @@
 
 -- The task in a member of a set of delayed tasks. Without a `set`, the member has been removed already.
 local function delayed_task(set, member)
+  -- The member is JSON, and its head is the part without the payload. Its values may be missing or have any type.
   local head = parse_head(member)
   local task = {id = '', name = head.task, tag = '', set = set, member = member}
   if type(head.id) == 'string' then task.id = head.id end
@@ -17,8 +18,9 @@ local function delayed_task(set, member)
   return task
 end
 
--- Returns the member of a task that waits for a retry, or nil, and how many bytes it has read. It is a binary search among the
--- members with the score that the index has for the task. Unlike `seek`, it needs no command beyond a runner's ACL.
+-- Returns the member of a task that waits for a retry, or nil, and how many bytes it has read. The index gives the task's
+-- score. Members with equal scores sort by their text, which starts with the task's id, so a binary search finds it. This uses
+-- only commands that a runner's ACL allows.
 local function find_retry(queue, id)
   local MOST_SEARCHED = 4096
 
@@ -40,7 +42,7 @@ local function find_retry(queue, id)
   return nil, bytes
 end
 
--- The task in a member of the set of retries.
+-- The task in a member of the set of retries. `set` and `index` are the keys of that set and of its index by task id.
 local function failing_task(set, index, member)
   local id, fields = parse_retry_member(member)
   return {id = id, fields = fields, set = set, index = index, member = member}
@@ -48,7 +50,7 @@ end
 
 -- The task in an entry of the stream. `pending` is the entry's XPENDING row, which is empty if it was never fetched.
 local function entry_task(queue, task_id, entry, fields, pending)
-  -- Such an entry cannot be acknowledged, so it has to be deleted, even in a stream that keeps entries.
+  -- An entry that was never fetched cannot be acknowledged, so it has to be deleted, even in a stream that keeps entries.
   local is_unfetched = not pending[1]
   return {id = task_id, fields = fields, entry = entry, is_deleted = queue.deletes or is_unfetched}
 end

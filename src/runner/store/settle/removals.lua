@@ -35,10 +35,12 @@ local function open_removals(queue)
     end
   end
 
-  -- Fails now if `commit` would. It always tries a write, after which a full server lets the script finish.
+  -- Fails now if `commit` would. It always tries at least one harmless write, since a server that is out of memory lets a
+  -- script finish once it has written.
   local function check()
     if #acknowledged > 0 then check_access(queue.stream, 'XACK') end
     if #deleted > 0 then check_access(queue.stream, 'XDEL') end
+    -- `queue.cancelled` stands in for all the sorted sets.
     if next(members_by_key) or #acknowledged == 0 then check_access(queue.cancelled, 'ZREM') end
   end
 
