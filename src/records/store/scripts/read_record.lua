@@ -10,7 +10,8 @@
 
 local refuses_replica, fields = ARGV[1] == '1', {unpack(ARGV, 2)}
 
--- Changes the values of `fields` so that the win with this token reads as a parked lease, and is not in the history.
+-- Hides a win that replicas have not acknowledged yet. `values` is the reply to HMGET for `fields`, and is changed in place:
+-- the holder becomes `parked_holder`, which means that nobody leads, and the history's entry with this token reads as missing.
 local function hide_win(values, token, parked_holder)
   for at, value in ipairs(values) do
     if value and fields[at] == 'holder' then
@@ -26,7 +27,8 @@ local function read_group(lease, term_key)
   local holder = redis.call('GET', lease)
   local values = redis.call('HMGET', term_key, unpack(fields))
 
-  -- An unconfirmed win reads as a parked lease, except for a writer, which knows whether it leads.
+  -- In strict mode, a win that still waits for replicas reads as a *parked* lease, which has no leader.
+  -- A caller that refuses replicas is a writer. It knows whether it leads, so it gets the real values.
   local is_reader = not refuses_replica
   local unconfirmed = is_reader and unconfirmed_token(term_key, holder)
   if unconfirmed then

@@ -7,6 +7,7 @@
 local lease, term_key = unpack(KEYS)
 local token, field, value, holder_field = unpack(ARGV)
 
+-- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
 if refused then return refused end
 

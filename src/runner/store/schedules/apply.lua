@@ -7,6 +7,10 @@
 --   starting_since           if the caller is starting, the time of its instance record
 --   stamp                    set by the pass: the value that it gives the fields `declared`
 --   wakes_leader             set by the pass, if a schedule has started afresh or was revived
+--
+-- A *set* has the definitions that one instance declares in its code. An *anonymous* declaration is from an old release, which
+-- writes straight into the hash of the schedules. A *retired* schedule stays in that hash, but does not run.
+-- A *draft* is a hash's copy in memory: `values[kind][name]` reads a field, and `put` queues a change (nil deletes the field).
 --#include "../../../lua/time.lua"
 --#include "declarations.lua"
 --#include "drafts.lua"
@@ -23,6 +27,7 @@ local BYTES_PER_PART = 50000
 local function track_anonymous(pass, name)
   local schedules, declarations = pass.schedules, pass.declarations
   local anonymous = decode_table(declarations.values.anonymous[name])
+  -- The field `written` says how this script last left the schedule.
   local our_digest, our_declared_at = parse_written(declarations.values.written[name])
   local declared_at = schedules.values.declared[name]
 
@@ -50,7 +55,8 @@ local function revive(pass, name)
   local retired_at = tonumber(pass.schedules.values.retired[name]) or 0
   put(pass.schedules, 'retired', name, nil)
 
-  -- An instance reports just before it first declares. A schedule that was retired in between has missed nothing.
+  -- A starting instance writes its instance record just before it first declares. A schedule that was retired in between has
+  -- missed nothing, so it does not count as revived.
   local was_retired_during_start = pass.starting_since and pass.starting_since <= retired_at
   if not was_retired_during_start then put(pass.schedules, 'revived', name, pass.now) end
 end
@@ -58,12 +64,14 @@ end
 -- Makes a schedule run with this definition.
 local function activate(pass, name, definition)
   local schedules = pass.schedules
+  -- A schedule restarts from now if it is new or gets another timing.
   local restarts = put_definition(schedules, name, definition, pass.now)
   local was_retired = schedules.values.retired[name]
   if was_retired then revive(pass, name) end
   if restarts or was_retired then pass.wakes_leader = true end
 
   local declared_at = schedules.values.declared[name]
+  -- Older releases remove a schedule whose field `declared` is a day old, so it is renewed before then.
   if pass.restamps_all or not is_within(RESTAMP_AFTER_MS, declared_at, pass.now) then
     -- One ms early, so that an anonymous declaration in this same ms still shows.
     pass.stamp = pass.stamp or digits(pass.now - 1)
@@ -79,6 +87,7 @@ local function retire(pass, name)
 end
 
 -- Notes in the field `written` how this pass leaves a schedule, so that the next pass can recognise an anonymous write.
+-- If `may_have_changed` is false, the definition is known to be the same, so a note with the right time can stay.
 local function note_written(pass, name, may_have_changed)
   local exists = pass.schedules.values.timing[name]
   if not exists then
@@ -97,6 +106,7 @@ end
 
 -- Gives a schedule the definition of an instance that started at `started_at`, unless an anonymous instance started later.
 -- Retires the schedule if it has neither definition.
+-- `definition` and `started_at` are nil if no set has this schedule.
 local function apply_schedule(pass, name, definition, started_at)
   local anonymous = track_anonymous(pass, name)
   local anonymous_counts = anonymous and pass.has_anonymous
@@ -110,13 +120,17 @@ local function apply_schedule(pass, name, definition, started_at)
     retire(pass, name)
   end
 
+  -- `to_set` lists the queued writes, so it has grown if the step above changed the schedule. If neither that step nor an
+  -- anonymous instance has written, `note_written` need not hash the definition again.
   local may_have_changed = anonymous ~= nil or #pass.schedules.to_set > writes_before
   note_written(pass, name, may_have_changed)
 end
 
 -- Reads the schedules with these names, applies their definitions, and saves the changes.
+-- `definitions` is by name, and `started_at` is when the instance that declares them started.
 local function apply_part(pass, names, definitions, started_at)
   if #names == 0 then return end
+  -- Starting from empty values drops the previous part from memory.
   pass.schedules.values = group_by_kind({})
   read_declared_schedules(pass.schedules.key, names, pass.schedules.values)
 
@@ -156,6 +170,7 @@ local function apply_set(pass, set, declared, undeclared)
     apply_part(pass, names, definitions, set.started_at)
 
     position = next_position
+    -- Frees this part's strings before the next is decoded. Many similar strings slow Redis 6.2 down.
     if position then collectgarbage() end
   until not position
 end
@@ -169,6 +184,7 @@ local function retire_undeclared(pass, undeclared)
     if #names == SCHEDULES_PER_PART then
       apply_part(pass, names, no_definitions)
       names = {}
+      -- Frees this part's strings before the next is read.
       collectgarbage()
     end
   end

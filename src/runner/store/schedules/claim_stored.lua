@@ -3,6 +3,7 @@
 -- It takes the two indexes unused, so that an ACL that lacks them refuses a move before the schedule leaves its old queue.
 -- ARGV: name, a random number.
 -- Returns the claim and the name's trace in this queue; or nil if an instance declares this name.
+-- A *claim* says that a client is about to add the schedule here. A *trace* is its progress when it was last moved out.
 --#include "fields.lua"
 
 local schedules, declared = KEYS[1], KEYS[4]

@@ -69,6 +69,7 @@ local function decode_set_part(json, from, bytes)
 end
 
 -- Returns the definition that a schedule has in the draft of the schedules.
+-- A missing field reads as empty, except the policy for missed runs, which reads as 'once'.
 local function definition_of(schedules, name)
   local values = schedules.values
   return {values.timing[name] or '', values.missed[name] or 'once', values.message[name] or ''}
@@ -78,6 +79,7 @@ end
 -- otherwise it keeps the occurrences that it has missed. Returns whether it starts afresh.
 local function put_definition(schedules, name, definition, now)
   local timing, missed, message = unpack(definition)
+  -- `put` returns whether the value has changed. `done` is the time up to which occurrences are handled, if it exists.
   local has_new_timing = put(schedules, 'timing', name, timing)
   local restarts = has_new_timing or not schedules.values.done[name]
   if restarts then put(schedules, 'done', name, now) end
@@ -104,7 +106,7 @@ local function time_in_written(value) return string.sub(value, 42) end
 
 -- Writes the changes in the drafts of both hashes, if there are any.
 local function save_drafts(schedules, declarations)
-  -- The check comes before the first write, whichever hash gets that.
+  -- Redis rolls nothing back, so a missing permission to delete must fail before the first write, whichever hash gets that.
   if has_changes(schedules) then
     check_access(schedules.key, 'HDEL')
   elseif has_changes(declarations) then
@@ -115,6 +117,6 @@ local function save_drafts(schedules, declarations)
 
   write_changes(schedules)
   write_changes(declarations)
-  -- After a rollback, nothing else would delete the hash. The election reports a missing permission for this.
+  -- After a downgrade, nothing else would delete the hash. The election reports it if PEXPIRE is not allowed.
   redis.pcall('PEXPIRE', declarations.key, DECLARATIONS_LAST_MS)
 end

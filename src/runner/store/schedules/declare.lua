@@ -13,6 +13,9 @@
 -- channel; for how many ms an instance record is valid; on a cluster, the records as a JSON list (empty if unknown).
 -- Returns when the declarations were last applied, in Unix µs, or nil if that has to be done every time; and for the leader,
 -- whether there are stored schedules.
+--
+-- A *set* has all the schedules of one instance. Its *declaration* has the set's digest, and when the instance started and last
+-- declared. Its *record* is its heartbeat. `put` queues a change in a *draft*, a hash's copy in memory; nil deletes the field.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
 --#include "../registry/silence.lua"
@@ -37,6 +40,7 @@ local now = math.floor(micros / 1000)
 -- Returns a list with the id and the record of each instance, or nil if they cannot be read.
 local function read_instance_records()
   local records
+  -- On a cluster the script does not get their key, so the caller has read them and passes them as JSON.
   if instances then
     records = redis.pcall('HGETALL', instances)
   else
@@ -52,8 +56,9 @@ end
 --   caller_reported_at  the time of the caller's record, if known
 local function read_group()
   local records = read_instance_records()
+  -- Without the records, an instance of the anonymous release cannot be ruled out.
   if not records then return {has_anonymous = true} end
-  -- Nobody is known to be alive or gone, so the schedules stay as they are.
+  -- After an outage all records are stale, so nobody is known to be alive or gone. An empty `live` changes no schedule.
   if is_after_outage(records, caller, now, record_lasts) then return {live = {}, has_anonymous = true} end
 
   local live = {}
@@ -98,6 +103,7 @@ end
 -- Whether an instance counts as alive. If the records are unknown, only the age of its declaration can tell.
 local function is_alive(id, declaration)
   if not group.live then return is_within(RECENT_MS, declaration.declared_at, now) end
+  -- A very recent declaration is enough, since the records may have been read before its instance started.
   return group.live[id] or is_within(FRESH_MS, declaration.declared_at, now)
 end
 
@@ -114,6 +120,7 @@ local function summarize(ids)
   for _, id in ipairs(ids) do all_ids[id] = true end
   for id in pairs(group.live) do all_ids[id] = true end
 
+  -- Nothing is applied while no instance is live, so the digest must change when the first one is.
   local is_any_live = next(group.live) ~= nil
   local lines = {tostring(is_any_live)}
   for id in pairs(all_ids) do
@@ -131,6 +138,7 @@ end
 
 -- Returns the note in the field `applied:`, or nil if there is none or an older release may have written since.
 local function read_applied()
+  -- This release gives the hash a longer expiry than release 9215a0f does, so the time left shows which one wrote last.
   local expires_in = tonumber(redis.pcall('PTTL', declarations.key)) or 0
   local was_written_by_us = expires_in > DECLARATIONS_LAST_MS_IN_9215A0F
   if not was_written_by_us or group.has_anonymous then return nil end
@@ -138,6 +146,7 @@ local function read_applied()
 end
 
 -- Whether somebody has deleted the schedules since the declarations were applied. One sample stands for all.
+-- `applied.sample` is the name of a schedule that existed then, or empty if none was declared.
 local function were_schedules_deleted(applied)
   if applied.sample == '' then return false end
   return not redis.call('HGET', schedules.key, timing_field(applied.sample))
@@ -210,6 +219,7 @@ local function rank_sets()
 end
 
 -- Returns the options for a pass through all schedules. apply.lua describes them.
+-- With 'redo', the leader forces a full pass. An anonymous instance can add schedules that only a full read finds.
 local function new_pass()
   return {
     schedules = schedules,
@@ -241,6 +251,7 @@ local function put_applied(note)
   for id in pairs(declarations.values.instance) do table.insert(note.ids, id) end
 
   -- A queue without schedules gets no key, and an anonymous instance can change a schedule at any time.
+  -- Every known schedule has a field `written`. The note's own field has the kind 'applied' and an empty name.
   local is_unused = #note.ids == 0 and not next(declarations.values.written)
   if is_unused or group.has_anonymous then
     put(declarations, 'applied', '', nil)

@@ -5,6 +5,7 @@
 --#include "fields.lua"
 
 -- Gives `values` an empty table for a kind, and returns that table.
+-- It is the `__index` metamethod of `values`, so it runs when a missing kind is first read.
 local function add_kind(values, kind)
   values[kind] = {}
   return values[kind]

@@ -61,12 +61,14 @@ local function fields_of_stored(name)
 end
 
 -- Reads the definitions and the states of these declared schedules. Stores each value that exists as `values[kind][name]`.
+-- `values[kind]` must give a table for every kind.
 local function read_declared_schedules(hash, names, values)
   for _, kind in ipairs({'timing', 'missed', 'message', 'done', 'declared', 'retired'}) do
     local fields = {}
     for i = 1, #names do fields[i] = join_field(kind, names[i]) end
 
     local found = redis.call('HMGET', hash, unpack(fields))
+    -- HMGET gives false for a missing field, which is stored as nil.
     local by_name = values[kind]
     for i = 1, #names do by_name[names[i]] = found[i] or nil end
   end

@@ -20,8 +20,9 @@ local function resume(now)
   local was_paused = redis.call('HDEL', schedules, paused_field(name)) == 1
   if not was_paused then return end
 
-  -- What was due during the pause was not missed.
+  -- Marking it as done up to now skips the occurrences during the pause, so that they do not count as missed.
   redis.call('HSET', schedules, done_field(name), digits(now))
+  -- A stored schedule becomes due at once, so that the leader works out its next occurrence.
   if due_index then redis.call('ZADD', due_index, digits(now), name) end
   -- If the user may not publish, the leader finds it at its next look.
   redis.pcall('PUBLISH', channel, 'resumed')

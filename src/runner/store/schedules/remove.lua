@@ -11,6 +11,7 @@ local schedules = KEYS[3]
 
 -- Whether a schedule was retired at this time, and no instance has declared it since.
 local function is_retired_since(name, time)
+  -- `call_or` is `redis.call`, but returns its first argument if a migrating cluster slot refuses a key that was just emptied.
   local is_declared, retired_at = unpack(call_or({}, 'HMGET', schedules, declared_field(name), retired_field(name)))
   return not is_declared and retired_at == time
 end

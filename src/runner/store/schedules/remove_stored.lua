@@ -3,6 +3,9 @@
 -- KEYS: stored schedules, their due times, their names, declared schedules.
 -- ARGV: whether a WAIT follows (1 or 0), the mover's claim (empty unless this is a move), then names (one for a move).
 -- Returns how many of them there were; and for a move the trace, which an earlier one may have left.
+--
+-- A *claim* says that a client is about to add a schedule to a queue. A *trace* keeps the progress of a schedule that moves to
+-- another queue. The *marker* is a field among the declared schedules, which says that the queue has stored ones.
 --#include "../includes/access.lua"
 --#include "../includes/emptied.lua"
 --#include "fields.lua"
@@ -13,6 +16,7 @@ local is_move = mover_claim ~= ''
 
 -- Removes a schedule from all three keys, and cancels the claim on its name. Returns whether any key had the schedule.
 local function remove_schedule(name)
+  -- `call_or` is `redis.call`, but returns its first argument if a migrating cluster slot refuses a key that was just emptied.
   local was_in_hash = call_or(0, 'HDEL', schedules, fields_of_stored(name)) > 0
   local was_in_due_index = call_or(0, 'ZREM', due_index, name) > 0
   local was_in_names = call_or(0, 'ZREM', names, name) > 0

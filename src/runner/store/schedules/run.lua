@@ -10,6 +10,9 @@
 -- 'duplicate' if another task holds the lock, in which case none is added, and the schedule advances unless it waits;
 -- 'changed' if the schedule is no longer as it was read;
 -- 'overridden' if it is stored and an instance declares its name, in which case it advances without a task.
+--
+-- Instances *declare* schedules in their code, and clients *store* others. A declared schedule is *retired* once no instance
+-- declares it. A stored schedule's *namesake* is a declared or retired one with the same name.
 --#include "../../../lua/time.lua"
 --#include "../includes/append.lua"
 --#include "../includes/fence.lua"
@@ -85,7 +88,9 @@ local function advance(schedule, last_id)
     redis.call('HSET', schedules, done_field(name), schedule.done_now)
   end
 
+  -- The namesake advances too, so that it does not repeat these occurrences if it is declared again.
   if schedule.has_retired_namesake then redis.call('HSET', declared, done_field(name), schedule.done_now) end
+  -- One ZADD at the end of the script writes all the next due times.
   if are_stored then push_pair(new_scores, schedule.next_score, name) end
 end
 
@@ -105,6 +110,7 @@ local function yield_to_namesake(schedule)
   -- A stored and a retired schedule of one name share their progress, so that neither repeats an occurrence of the other.
   schedule.has_retired_namesake = true
   local is_behind = tonumber(schedule.done_before) < retired_done
+  -- The stored one catches up, and the leader has to read it again. A time in the future is ignored: the clock was set back.
   if is_behind and retired_done <= server_millis() then
     redis.call('HSET', schedules, done_field(name), digits(retired_done))
     return 'changed'
@@ -115,6 +121,7 @@ end
 -- Takes the lock of a schedule's unique task. Returns nil on success, and otherwise 'duplicate' or the server's error.
 local function take_lock(schedule)
   local lock = schedule.lock
+  -- It picks the shared key, or the scoped key if a task of another scope holds the shared one. For a duplicate it picks none.
   local key = choose_lock(lock.shared_key, lock.scoped_key, lock.value)
   if not key then
     -- A schedule that does not wait for the lock skips these occurrences.
@@ -147,6 +154,7 @@ end
 -- Runs one schedule, and returns its result for the reply.
 local function run(schedule)
   if not is_unchanged(schedule) then return 'changed' end
+  -- Once for each call, this tests the permission to record progress, before any task is added.
   if not has_checked_write then check_progress_access(schedule) end
 
   if are_stored then

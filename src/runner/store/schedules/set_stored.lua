@@ -4,6 +4,10 @@
 -- continues the schedule that it replaces (empty for now), whether that one was taken out of a queue (1 or 0), the caller's claim.
 -- Returns 'set'; or nil if an instance declares this name, or if the claim is gone (without a claim, the schedule).
 -- A WAIT that falls short turns every reply but nil into an error.
+--
+-- A client writes a *claim* on a name before it adds the schedule. A client that adds it to another queue cancels that claim.
+-- A schedule *restarts* if it is new here or gets another timing. `done` is the time up to which its occurrences are handled.
+-- `old` is the schedule as this script has found it, with false or nil for each missing value.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/scores.lua"
@@ -13,8 +17,6 @@ local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
 local name, timing, missed, message = unpack(ARGV, 1, 4)
 local first_due, channel, is_awaited = tonumber(ARGV[5]), ARGV[6], ARGV[7] == '1'
 local continues_from, was_moved, own_claim = tonumber(ARGV[8]), ARGV[9] == '1', ARGV[10]
-
--- In these functions, `old` is what `read_stored_schedule` has found under the name.
 
 -- Whether the caller still has its claim. A caller without a claim may only change a schedule that exists.
 local function may_write(old)
@@ -26,6 +28,7 @@ end
 local function restarts(old) return timing ~= old.timing or not old.done end
 
 -- Returns the time after which the occurrences of a restarting schedule count.
+-- `continues_from` is where the replaced schedule left off, if there is one. `was_moved` says that it was taken out of a queue.
 local function start_time(now)
   if not continues_from then return now end
   -- The old queue may be on a node whose clock is ahead.
@@ -36,6 +39,7 @@ end
 -- Returns the time up to which the schedule counts as done after this change.
 local function choose_done(old, now)
   if not restarts(old) then return old.done end
+  -- A schedule that arrives from another queue brings its progress, and has none here to compare with.
   if was_moved and not old.done then return start_time(now) end
 
   -- What the leader has done stays done, unless the clock was set back.
@@ -44,6 +48,7 @@ local function choose_done(old, now)
 end
 
 -- Returns the schedule's score among the due times, which says when the leader looks at it next.
+-- `old_score` is its present score, or nil if it has none. `first_due` is its first occurrence after a restart.
 local function choose_score(old, old_score, now)
   if old.is_paused then return PAUSED_SCORE end
   if restarts(old) then return first_due end
@@ -58,6 +63,7 @@ end
 -- Deletes the claim on the name, if there is one, together with its trace.
 -- A user who may set schedules need not be allowed to delete. The claim then stays until the schedule is removed.
 local function clear_claim(old)
+  -- The trace is the progress that an earlier move out of this queue has left.
   if old.claim then redis.pcall('HDEL', schedules, claim_field(name), trace_field(name)) end
 end
 

@@ -10,6 +10,7 @@
 local lease, term_key = unpack(KEYS)
 local id, acknowledged, longest, replicas = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
 
+-- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
 if refused then return refused end
 

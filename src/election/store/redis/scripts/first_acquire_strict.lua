@@ -11,6 +11,7 @@ local caller = new_caller(unpack(ARGV))
 
 -- Tries to win the lease, and returns what acquire_strict.lua would.
 local function attempt()
+  -- This only tests that the server accepts writes, which a replica does not.
   local refused = check_write(term_key)
   if refused then return refused end
 

@@ -11,6 +11,7 @@
 local lease, term_key = unpack(KEYS)
 local id, token, reason, message = unpack(ARGV)
 
+-- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
 if refused then return refused end
 

@@ -10,6 +10,7 @@
 local lease, term_key = unpack(KEYS)
 local id, token, cause = unpack(ARGV)
 
+-- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
 if refused then return refused end
 

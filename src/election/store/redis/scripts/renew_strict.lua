@@ -11,6 +11,7 @@
 local lease, term_key = unpack(KEYS)
 local id, token, ttl, replicas, acknowledged = ARGV[1], ARGV[2], ARGV[3], tonumber(ARGV[4]), ARGV[5]
 
+-- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
 if refused then return refused end
 

@@ -12,6 +12,7 @@ local token, lasted, key = ARGV[1], tonumber(ARGV[2]), ARGV[3]
 -- An answer about another key is for another thread of the leader, which has this many ms to act on it.
 local OLDEST_FOR_OTHER_KEY = 20000
 
+-- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
 if refused then return refused end
 

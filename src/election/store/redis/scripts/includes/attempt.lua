@@ -1,4 +1,6 @@
--- An attempt to win the lease. follow.lua describes a caller.
+-- An attempt to win the *lease*: a key that expires, and whose value is the id of its *holder*, the leader. Each win begins a
+-- *term*, which the hash `term_key` records. `caller` is the instance that makes the attempt; follow.lua lists its fields.
+-- A *standby* is an instance that waits to lead.
 --#include "follow.lua"
 --#include "held.lua"
 --#include "new_term.lua"
@@ -19,10 +21,15 @@ end
 local function acquire(lease, term_key, caller, holder)
   if holder and holder ~= caller.id then return stand_by(lease, term_key, caller, holder) end
 
-  -- From here on, the lease is free or the caller's own.
+  -- From here on, the lease is free or the caller's own. `shorten` caps an expiry that is longer than the ttl, as after the
+  -- clock was set back. That way the old lease ends in time even if this attempt is refused.
   if holder then shorten(lease, term_key, holder) end
+
+  -- The refusal is 'ghost' if this attempt is a late or repeated one, or an error if no valid fencing token can be made.
   local term, refusal = plan_term(term_key, caller)
   if refusal then return refusal end
+
+  -- If a standby with a better rank should get the free lease, the reply makes the caller try again soon.
   if not holder and give_way(lease, term_key, caller, term.last, term.now_ms) then return held_briefly() end
 
   drop_own_lease(lease, caller.ttl)

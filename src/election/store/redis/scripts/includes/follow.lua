@@ -7,6 +7,9 @@
 --   name, kind           the group's
 --   after_outage         whether its calls were failing a moment ago, sent as a '!' after the rank
 -- In strict mode it also has the longest ttl (ms) and the number of replicas.
+--
+-- `holder` is the lease's value: the leader's id, or a placeholder while strict mode has *parked* it so that nobody leads.
+-- The hash `term_key` records the latest leader, and the *standbys*: the instances that wait to lead.
 --#include "../../../../../lua/time.lua"
 --#include "held.lua"
 --#include "standbys.lua"
@@ -41,21 +44,23 @@ local function shorten(lease, term_key, holder)
   local limit = tonumber(ttl)
   if is_parked(holder) then limit = tonumber(longest) end
 
-  -- A Go instance records no term, so its ttl is unknown.
+  -- The recorded ttl may be an earlier holder's: an instance of the Go implementation takes the lease without recording one.
   if id ~= holder or not limit then return end
   if left >= 0 and left <= limit then return end
 
   redis.call('PEXPIRE', lease, digits(limit))
+  -- Strict mode keeps a copy of the lease's expiry.
   if expiry then redis.call('HSET', term_key, 'until', digits(server_millis() + limit)) end
 end
 
 -- Records the caller as a standby, and returns the reply that says who holds the lease.
--- If the leader seeks a volunteer, that reply is wrapped in a list, after 'locked_out' and the request.
+-- A leader whose job cannot connect to Redis leaves a request for a standby that can. The result is then
+-- `{'locked_out', request, reply}`.
 local function stand_by(lease, term_key, caller, holder)
   local reply = held(lease, term_key, holder)
   local left, ttl = held_times(reply)
 
-  -- The reply already shows that almost every lease is short enough.
+  -- A lease must not outlast its holder's ttl. The reply usually shows that it does not, which saves the reads in `shorten`.
   local may_be_too_long = not ttl or left < 0 or left > ttl
   if may_be_too_long then
     shorten(lease, term_key, holder)

@@ -1,6 +1,7 @@
 -- Says who holds the lease. Names are short here, because a renewal sends `held` and must fit into one packet.
 
--- The value with which this instance parks the lease. All versions treat such a holder as one without a term.
+-- Returns the value with which this instance *parks* the lease: in strict mode, it blocks the lease without leading, while an
+-- earlier leader may still be active. No release of this crate takes such a value for a leader.
 local function parked_by(id) return 'hold/' .. id end
 
 -- Whether strict mode has parked the lease with this value, so that it has no leader.
@@ -14,7 +15,7 @@ local function held(lease, key, holder)
     unpack(redis.call('HMGET', key, 'holder', 'token', 'replicas', 'longest', 'ttl', 'metadata', 'metadata_by'))
   local left = redis.call('PTTL', lease)
 
-  -- The term is an earlier holder's if the present one is a Go instance. A parked lease has no leader.
+  -- There is no token if the lease is parked, or if its holder runs the Go implementation, which records no term.
   if id ~= holder or is_parked(holder) then return {'held', holder, left, ''} end
 
   -- A leader without metadata leaves its predecessor's in place, so only metadata written by the holder counts.
@@ -28,4 +29,5 @@ local function held_times(reply) return reply[3], tonumber(reply[7]) end
 local function held_token(reply) return reply[4] end
 
 -- Returns a reply that looks like a parked lease that is about to end, so that the caller soon tries again.
+-- Its values are 'held', a holder that names no instance, the ms until the retry, and an empty token.
 local function held_briefly() return {'held', 'hold/', RESERVED_RETRY_MS, ''} end

@@ -4,19 +4,22 @@
 --   since    when it begins, in µs and as text
 --   now_ms   the same time, in ms and as a number
 --   last     the term key's fields before this attempt
+-- A *term* is one instance's time as the leader. A *standby* waits to lead, and has an entry in a slot of the hash `term_key`.
 --#include "../../../../../lua/time.lua"
 --#include "held.lua"
 --#include "slots.lua"
 --#include "term_began.lua"
 --#include "term_key.lua"
 
--- Whether the caller has moved on to a later attempt. If this one won now, nobody would know of its term.
+-- Whether the term key already records this attempt of the caller, or a later one. The caller no longer waits for such an
+-- attempt's reply, so it would not know that it had won.
 local function is_outdated(caller, last)
   local is_own = last.holder == caller.id or last.holder == parked_by(caller.id)
   return is_own and tonumber(caller.attempt) <= (tonumber(last.attempt) or 0)
 end
 
 -- Returns the new term's fencing token, or nil and the reason why there is none.
+-- The token exceeds `last_token` (text) and `floor`. It is at least the time, so that tokens still rise after a loss of data.
 local function next_token(term_key, last_token, floor, now_us)
   -- Lua's numbers are exact up to 2^53 - 1. Tokens above that could repeat.
   local limit = TOKEN_LIMIT
@@ -40,6 +43,7 @@ local function plan_term(term_key, caller)
   if is_outdated(caller, last) then return nil, {'ghost'} end
 
   local now_us = server_micros()
+  -- The token must exceed the highest that the caller has seen, and any minimum that raise_floor.lua has recorded.
   local floor = math.max(caller.floor, tonumber(last.floor) or 0)
   local token, problem = next_token(term_key, last.token or '0', floor, now_us)
   if not token then return nil, redis.error_reply('INVALID ' .. problem) end
@@ -49,6 +53,7 @@ end
 
 -- Deletes the entry of a caller that wins, and the expired ones. Returns how many standbys remain.
 local function remove_standby(term_key, caller, now)
+  -- The election of a shard records no standbys.
   if caller.kind == 'shards' then return 0 end
   local entries = read_slots(term_key)
   clear_slots(term_key, drop_expired(entries, now))
@@ -64,7 +69,7 @@ local function remove_standby(term_key, caller, now)
   return count - 1
 end
 
--- Moves the caller from the standbys to the history, and makes its term the latest.
+-- Records the caller as the leader: deletes its standby entry, adds its term to the history, and makes that term the latest.
 local function write_leader(term_key, caller, term)
   -- A damaged record must not stop the election.
   local ok, standbys = pcall(remove_standby, term_key, caller, term.now_ms)
@@ -84,7 +89,8 @@ end
 local function write_term(term_key, caller, term)
   write_leader(term_key, caller, term)
 
-  -- A strict leader may have left these fields. Without them, the next strict instance must park the lease first.
+  -- A strict leader may have left these fields, which do not describe this term. Without them, the next strict instance waits
+  -- for the longest ttl before it leads.
   local last = term.last
   if last.lineage or last['until'] or last.replicas or last.longest then
     redis.call('HDEL', term_key, 'lineage', 'syncs', 'until', 'replicas', 'longest')

@@ -1,10 +1,11 @@
--- Ranks the standbys. succession.rs has the rules. Times are in ms.
+-- Ranks the *standbys*, the instances that wait to lead. succession.rs has the rules. Times are in ms.
+-- A rank is a text of digits, and a better one sorts higher. A *successor* is a standby that was named to lead next.
 --#include "slots.lua"
 --#include "stability.lua"
 --#include "successor.lua"
 
--- Reads the ranks into these standbys. With the same command it reads, and returns, the id of any successor that was named in
--- the latest term, and whether the group has ranks.
+-- Sets `rank` in each of these standbys that has a stored rank. To save a command, it also returns two facts about the group:
+-- the id of the successor if one was named in the latest term, and the field `ranked`, which is set once ranks are in use.
 local function read_ranks(term_key, standbys)
   local fields = {}
   for at = 1, #standbys do fields[at] = standbys[at].rank_field end
@@ -22,18 +23,20 @@ local function read_ranks(term_key, standbys)
   return id, has_ranks
 end
 
--- Returns the live standbys, the best first, and the id of any named successor. That one comes first, and chance orders equals.
--- Returns nothing for an unstable group, unless a successor was named.
+-- Returns the live standbys, the best first, and the id of any successor. The successor comes first, and chance breaks ties.
+-- Returns nothing if there is no successor and the group is *unstable*: its latest terms all failed or were short.
+-- With `after_outage`, expired standbys count as live, since they may have been unable to reach Redis.
 local function ranked(term_key, now, after_outage)
   local entries = read_slots(term_key)
   drop_expired(entries, now, after_outage)
   local standbys = parse_standbys(entries)
   local successor, has_ranks = read_ranks(term_key, standbys)
 
-  -- Among equals, chance decides anyway, so short terms need not cost the group its quick handover.
+  -- Without ranks the order is random anyway, so only failed terms count as unstable, and short ones keep the quick handover.
   local only_failures = not has_ranks
   if not successor and unstable_terms(term_key, now * 1000, only_failures) then return end
 
+  -- This sorts above every real rank, since those start with at most 65535.
   local TOP_RANK = '9'
   local salt = tostring(now)
   for _, standby in ipairs(standbys) do

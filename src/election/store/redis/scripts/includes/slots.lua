@@ -68,6 +68,7 @@ local function drop_expired(entries, now, after_outage)
 end
 
 -- Returns a standby for each entry that `drop_expired` has left. Its rank is the default until `apply_rank` sets it.
+-- `seen` is when the standby last wrote its entry, as text.
 local function parse_standbys(entries)
   local standbys = {}
   for at = 1, STANDBY_SLOTS do
@@ -87,6 +88,7 @@ local function apply_rank(standby, text)
 end
 
 -- Writes the caller's entry and any rank to this slot.
+-- `caller` is the instance that waits to lead. The field `ranked` tells later scripts that this group uses ranks.
 local function write_slot(term_key, slot, caller, now, lifetime)
   local seen = digits(now)
   local entry = string.format('%s %d ', seen, lifetime) .. caller.id

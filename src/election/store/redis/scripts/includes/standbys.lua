@@ -1,10 +1,12 @@
--- Records standbys. follow.lua describes a caller. Times are in ms.
+-- Records *standbys*, the instances that wait to lead. Each has an expiring entry in one of a fixed number of *slots* in the
+-- hash `term_key`. `caller` is the instance that runs the script; follow.lua lists its fields. Times are in ms.
 --#include "../../../../../lua/time.lua"
 --#include "rank.lua"
 --#include "ranking.lua"
 --#include "slots.lua"
 
 -- Returns the slot for the caller's entry, if there is one, and true if it was the caller's already. Clears expired slots.
+-- `entries` has each slot's value. `has_ranks` says whether the group uses ranks, which prefer some standbys to others.
 local function choose_slot(term_key, caller, entries, has_ranks, now)
   local own, empty = find_slot(entries, caller.id)
   local is_ranked = has_ranks or caller.rank ~= DEFAULT_RANK
@@ -12,6 +14,7 @@ local function choose_slot(term_key, caller, entries, has_ranks, now)
   -- would wait for them after an outage.
   if own and not is_ranked then return own, true end
 
+  -- Just after an outage, an expired entry may belong to a better standby that is about to reconnect.
   local keeps_expired = is_ranked and caller.after_outage
   local cleared = drop_expired(entries, now, keeps_expired)
   clear_slots(term_key, cleared)
@@ -21,21 +24,23 @@ local function choose_slot(term_key, caller, entries, has_ranks, now)
   if free or not is_ranked then return free end
 
   -- All slots are taken, so the caller can only replace a standby that ranks lower.
+  -- `ranked` sorts the best first. It returns nothing while ranks are ignored, and then nobody is replaced.
   local standbys = ranked(term_key, now, keeps_expired) or {}
   local worst = standbys[STANDBY_SLOTS]
   if worst and worst.rank < caller.rank then return worst.slot end
 end
 
--- Whether a locked-out leader's request for a volunteer still counts. It starts with its time in µs. The leader repeats its
--- request, so one that is a minute old is left from a lockout that has ended.
+-- Whether a leader's request for a standby to take over still counts. The request starts with its time in µs. The leader
+-- repeats it while its job cannot connect to Redis, so an old one is left from a problem that has ended.
 local function is_recent_request(request, now)
   local asked_us = request:match('^%d+') or 0
   return math.abs(now - asked_us / 1000) <= OLDEST_VOLUNTEER_MS
 end
 
 -- Records the caller as a standby, if there is a slot for it. `left` is the lease's PTTL.
--- Returns any recent request of a leader that is locked out.
+-- Returns any recent request for a standby to take over, which a leader leaves when its job cannot connect to Redis.
 local function record_standby(term_key, caller, left)
+  -- The election of a shard records no standbys.
   if caller.kind == 'shards' then return end
   local now = server_millis()
   local entries, has_ranks, request = read_slots(term_key)
@@ -44,7 +49,7 @@ local function record_standby(term_key, caller, left)
   local slot, was_own = choose_slot(term_key, caller, entries, has_ranks, now)
   if not slot then return request end
 
-  -- A Go leader records no name for the group, and the dashboard needs it.
+  -- A leader that runs the Go implementation records no name for the group, and the dashboard needs it.
   if not was_own then
     local name = redis.call('HMGET', term_key, 'name')[1]
     if not name then redis.call('HSET', term_key, 'name', caller.name, 'kind', caller.kind) end

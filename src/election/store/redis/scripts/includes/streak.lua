@@ -3,6 +3,8 @@
 --
 -- Its first line is `COUNT FIRST LAST LASTED`: how many terms, when the first and the last were counted, and how long the last
 -- one lasted. The latest errors follow, one on each line and the newest first. `unstable` has an average as LASTED, and no errors.
+--
+-- A term's *trial* is how long it must last to end the streak: twice as long as the last counted term, within fixed bounds.
 --#include "../../../../../lua/time.lua"
 
 -- Returns a streak's parts as text, or nothing if it is missing or damaged.
@@ -36,6 +38,7 @@ local function has_streak_ended(streak, began, now)
   local pause = began - streak.last
   if pause > LONG_PAUSE + streak.lasted then return true end
 
+  -- A term that began before the streak's last count is already part of the streak.
   local is_new_term = pause > 0
   local trial = math.min(math.max(SHORTEST_TRIAL, 2 * streak.lasted), LONGEST_TRIAL_US)
   return is_new_term and now - began > trial

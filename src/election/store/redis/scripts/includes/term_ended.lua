@@ -1,4 +1,5 @@
 -- Records in the term key that a term has ended. Times are in µs.
+-- The fields `streak` and `unstable` are *streaks*: they count the terms in a row that failed, and that failed or were short.
 --#include "../../../../../lua/time.lua"
 --#include "streak.lua"
 --#include "terms.lua"
@@ -7,11 +8,13 @@
 -- Without this rule, the next term would have to prove itself again.
 local function has_recovered(streak, lasted, reason)
   local MINUTE = 6e7
+  -- These are the failures: the leader's job has failed, or has missed its heartbeat.
   if reason == 'lead_ended' or reason == 'silent' then return false end
   return lasted > streak_lasted(streak) + MINUTE
 end
 
 -- Records the end of the latest term in the history, and deletes the streaks that it ends.
+-- `since` is when the term began, and `reason` is why it has ended.
 local function record_end(term_key, token, since, reason)
   local now = server_micros()
   local newest, streak = unpack(redis.call('HMGET', term_key, 'terms', 'streak'))
@@ -21,6 +24,7 @@ local function record_end(term_key, token, since, reason)
 
   -- A term that ends on purpose is healthy, however short it was. A job that works in rounds has no other success.
   if reason == 'stepped_down' then redis.call('HDEL', term_key, 'unstable', 'streak') end
+  -- This leader was asked to resign, which does not show that its job works. So the streak of failures stays.
   if reason == 'resigned' then redis.call('HDEL', term_key, 'unstable') end
   close_term(term_key, newest, token, since, now, reason)
 end

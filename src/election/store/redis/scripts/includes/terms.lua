@@ -21,7 +21,7 @@ local function read_term_token(term_key, number)
   return entry:match('^%d+')
 end
 
--- Returns the term with this number, if it is recorded. One that was never released has lasted for ever.
+-- Returns the term with this number, if it is recorded. If it was never released, `lasted` is infinite.
 local function read_term(term_key, number)
   local slot = string.format('%d', number % RING_SIZE)
   local entry, rank_entry = unpack(redis.call('HMGET', term_key, 'term:' .. slot, 'rank:' .. slot))
@@ -35,6 +35,7 @@ local function read_term(term_key, number)
     since = since,
     lasted = (tonumber(ended) or math.huge) - since,
     ending = ending,
+    -- Its leader never released it, its job has failed, or its job has missed its heartbeat.
     has_failed = ending == 'open' or ending == 'lead_ended' or ending == 'silent',
     rank = rank or DEFAULT_RANK,
     standbys = standbys or 0

@@ -1,8 +1,9 @@
 --#include "held.lua"
 
--- Returns the token of this holder's strict win, if that still waits for replicas. Readers must not take it for a leader.
+-- In strict mode, a win counts only once enough replicas have acknowledged it. Returns the token of this holder's win if it
+-- still waits for them, and otherwise nothing. `holder` is the lease's value, or false if the lease is free.
 local function unconfirmed_token(term_key, holder)
-  -- A parked lease is no win, although the term key may still have the token of one that was withdrawn.
+  -- A parked lease only blocks others and is no win, although the term key may still have the token of a withdrawn one.
   if not holder or is_parked(holder) then return end
 
   local id, token, unconfirmed = unpack(redis.call('HMGET', term_key, 'holder', 'token', 'unconfirmed'))
