@@ -26,13 +26,14 @@ local endings = open_endings(queue, lock_keys, dead_keys)
 -- By entry id, since a call can list an entry twice.
 local is_ended = {}
 
--- Whether this consumer still has an entry, and nobody has got it in between.
+-- Whether an entry is still pending for this consumer. A different number of deliveries shows that another had it in between.
 local function is_still_held(entry_id, consumer, deliveries)
   local pending = redis.call('XPENDING', queue.stream, queue.group, entry_id, entry_id, 1, consumer)[1]
   return pending and pending[4] == deliveries
 end
 
--- Takes `retry` and `counts` off the end of an entry's fields. Returns the task's id, and its attempts before this entry.
+-- Removes the fields `retry` and `counts`, which record earlier attempts, from the end of an entry's fields. Returns the task's
+-- id, and its attempts before this entry. A task without `retry` is in its first entry, and has that entry's id.
 local function take_history(entry_id, fields)
   local task_id, attempts = read_retry_field(fields)
   if not task_id then return entry_id, 0 end
@@ -45,7 +46,8 @@ local function take_history(entry_id, fields)
   return task_id, tonumber(attempts)
 end
 
--- Ends an entry's task. Returns the entry's reply so far ('deleted' or false), and the task if it needs a dead letter.
+-- Takes one entry's six values of ARGV, and adds its task to `endings`, which removes it from the queue at the commit. Returns
+-- the entry's reply ('deleted' or false), and the task if it needs a dead letter. The letter's id then replaces the false.
 local function end_entry(entry_id, deliveries, consumer, why, added_attempts, tag)
   if not is_still_held(entry_id, consumer, tonumber(deliveries)) or is_ended[entry_id] then return false end
   local entry = redis.call('XRANGE', queue.stream, entry_id, entry_id)[1]
@@ -53,6 +55,7 @@ local function end_entry(entry_id, deliveries, consumer, why, added_attempts, ta
 
   local fields = entry[2]
   local id, earlier_attempts = take_history(entry_id, fields)
+  -- The tag names the task's batch, if any. Cancelling the batch also cancels the task.
   if tag == '' then tag = tag_of(fields) end
   local task = {
     id = id, outcome = 'dead', detail = why, fields = fields, tag = tag,
@@ -69,8 +72,9 @@ end
 -- Adds a task's dead letter, and returns the letter's id.
 local function write_letter(task)
   local fields = task.fields
+  -- This only removes the batch's id from the fields, so that the batch does not count the task again if it is requeued.
   leave_batch(fields)
-  -- Ours come last, and so replace fields of the same name.
+  -- These four come last, so a reader prefers them to any of the task's own fields with the same names.
   push_pair(fields, 'id', task.id)
   push_pair(fields, 'attempts', digits(task.run))
   push_pair(fields, 'group', queue.group)

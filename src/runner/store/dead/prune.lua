@@ -1,5 +1,6 @@
--- Deletes one batch of the dead letters that are too old or too many, the oldest first. Spared letters are neither
--- deleted nor counted towards the limit.
+-- Deletes one batch of the dead letters that are too old or too many, the oldest first.
+-- The caller can *spare* the letters of format 1, an older storage format whose releases promised to keep them. Spared letters
+-- are neither deleted nor counted towards the limit.
 -- KEYS: those of `fence`; then dead letters, their index.
 -- ARGV: those of `fence`; then for how many ms they are kept; how many are kept; whether to spare those of format 1 (1 or
 -- 0); the id up to which all are spared; the id up to which spared ones are counted; their number.
@@ -21,8 +22,9 @@ if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local LONGEST_NAME = 100
 
--- Whether a letter is spared because it has format 1. Such a letter ends with the fields `attempts` and `error`, or is that of a
--- delayed task. Later formats have `group` before `error`, or `format` after `delayed`.
+-- Whether a letter is spared. `fields` has names and values in turn, and the order of the names shows the format:
+--   from the stream   format 1 ends with `attempts` and `error`; later formats end with `group` and `error`
+--   a delayed task    it starts with `delayed`; only later formats have `format` next
 local function is_spared(fields)
   local last_name = fields[#fields - 1]
   if not spares or last_name ~= 'error' then return false end
@@ -34,7 +36,8 @@ local function is_spared(fields)
   return first_name == 'delayed' and second_name ~= 'format'
 end
 
--- Visits one batch of the letters after an id. It asks `upper_bound` before each. Returns whether the batch was full.
+-- Calls `visit(id, fields)` for one batch of the letters after an id. Returns whether the batch was full.
+-- `upper_bound()` returns the end of the range. It is a function because a visit can change that end.
 local function scan(after, upper_bound, visit)
   local bytes_left = BUDGET_BYTES
   for _ = 1, BUDGET_TASKS do
@@ -52,6 +55,7 @@ local function scan(after, upper_bound, visit)
 end
 
 local excess = redis.call('XLEN', dead) - most_kept
+-- The spared letters do not count as excess, so all of them have to be counted before anything is deleted.
 if spares and excess > spared then
   local has_more = scan(counted_to, function() return '+' end, function(id, fields)
     counted_to = id
@@ -76,6 +80,7 @@ end
 -- Lists a letter for deletion, unless it is spared.
 local function plan_deletion(id, fields)
   if is_spared(fields) then
+    -- The next call starts after this letter.
     skip_to = id
     return
   end

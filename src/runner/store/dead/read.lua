@@ -31,11 +31,12 @@ local function shorten(fields)
   end
 end
 
--- A letter's task name and group, if the name is known. Decoding a message costs more than sending it, so this recognizes only
--- the usual order of fields: `payload` first; and last `migrated` (if any), `id`, `attempts`, `group` and `error`.
+-- A letter's task name and group, or nil unless the name is in `known_names`. `fields` has names and values in turn.
+-- Decoding a message costs more than sending it, so this recognizes only the usual order of fields: `payload` first; and last
+-- `migrated` (if any), `id`, `attempts`, `group` and `error`.
 local function known_name_and_group(fields)
   local has_usual_order = fields[1] == 'payload' and fields[#fields - 3] == 'group'
-  -- A migrated letter is always sent, since it is older than its id.
+  -- A letter that was migrated from another stream is older than its id suggests, and so is always sent.
   local is_migrated = fields[#fields - 9] == 'migrated'
   if not has_usual_order or is_migrated then return nil end
 
@@ -59,12 +60,12 @@ local ids, letters = {}, {}
 local last_ids = {}
 local omitted = {}
 
--- If this letter has a known name, omits the previous one with the same name and group.
+-- If this letter's task name is in `known_names`, drops the previous letter with the same name and group from the reply.
 local function omit_previous(id, fields)
   local name, group = known_name_and_group(fields)
   if not name then return end
 
-  -- Such a name has no quote.
+  -- A quote is a safe separator, since the name was read up to the first quote.
   local name_and_group = name .. '"' .. group
   local previous = last_ids[name_and_group]
   last_ids[name_and_group] = id

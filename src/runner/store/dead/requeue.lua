@@ -1,5 +1,6 @@
 -- Moves dead letters back to the queue, or to the delayed tasks if they come from there. The server copies them, so that
 -- large ones do not have to be sent.
+-- A letter is *superseded* once a newer task with the same coalescing key has succeeded.
 -- KEYS: dead letters, stream, the group's delayed tasks, the indexes of the first two, the queue's own delayed tasks,
 -- the coalescing keys that have dead letters, then both keys of each unique lock.
 -- ARGV: a seed for ids, and whether superseded letters stay (1 or 0);
@@ -24,17 +25,20 @@ local lock_keys, skips_superseded, values = slice(KEYS, 8), ARGV[2] == '1', slic
 check_access(dead, 'XDEL')
 local has_dead_keys = redis.pcall('ZRANGE', dead_keys, 0, 0)[1]
 
--- Makes the message among these fields name another lock. Returns whether that was possible.
+-- Writes the key `lock` into the task's message, the field `payload`, so that the worker releases that key.
+-- Returns false if the message has an unknown layout. The fields are then unusable.
 local function rename_lock(fields, lock)
   local message, at = value_of(fields, 'payload')
   fields[at] = with_lock(message, lock)
   return fields[at] ~= nil
 end
 
--- Takes the lock of the task with these fields, and returns its key. Otherwise returns nil, and 'duplicate' or the server's error.
+-- Takes a unique task's lock under one of its two possible keys, and makes the message in `fields` name that key.
+-- Returns the key. On failure it returns nil, and 'duplicate' or the server's error.
 local function take_lock(lock, fields)
   local key = choose_lock(lock.shared_key, lock.scoped_key, lock.value)
   if not key then return nil, 'duplicate' end
+  -- A worker releases only the key that the message names. If that cannot be changed, the letter stays as a duplicate.
   local message_names_key = key == lock.named_key or rename_lock(fields, key)
   if not message_names_key then return nil, 'duplicate' end
 
@@ -43,7 +47,8 @@ local function take_lock(lock, fields)
   return key
 end
 
--- The fields for a letter's new entry: those that its task had in the queue, with a new `retry`.
+-- The fields for a letter's new entry. The first `own_values` items of `fields` are the names and values that the task had in
+-- the queue. They are kept, except that `retry`, which has the task's id and attempts, gets the caller's new value.
 local function new_fields(letter, fields)
   local kept = {}
   for i = 1, letter.own_values, 2 do
@@ -73,9 +78,11 @@ end
 
 -- Puts a delayed task back into its set, where it is due at once. Returns 'requeued' or the server's error.
 local function return_to_delayed(letter, fields)
+  -- The set is either the one that the group's queues share, or this queue's own.
   local set = shared_delayed
   if letter.delayed_set == own_delayed then set = own_delayed end
 
+  -- The letter's first field, `delayed`, has the task's former member of the set.
   local member = fields[2]
   local reply = redis.pcall('ZADD', set, 0, member)
   if type(reply) == 'table' then return reply end
@@ -98,7 +105,7 @@ local function requeue(letter)
   if outcome ~= 'requeued' then return outcome end
 
   redis.call('XDEL', dead, letter.id)
-  -- If this fails, the leader sweeps it up.
+  -- Removes the letter from the record of its coalescing key. If this fails, the leader removes it later.
   if has_dead_keys then pcall(forget_letter, dead_keys, letter.id) end
   table.insert(unindexed, index_member(letter.task_id, letter.id))
   return 'requeued'

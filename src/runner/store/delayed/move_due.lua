@@ -44,11 +44,13 @@ local moved = {}
 
 -- Whether a delayed task is still there, and due.
 local function is_due(member)
+  -- A migrating cluster slot refuses the set once this script has emptied it. `call_or` then returns false.
   local score = call_or(false, 'ZSCORE', delayed, member)
   return score and read_score(score) <= now_seconds
 end
 
--- Adds a task's entry or dead letter. Returns 'moved', or the server's error.
+-- Appends a task to the stream, and lists it in `moved` for the index. Returns 'moved', or the server's error.
+-- For the kind 'dead', the stream is that of the dead letters, and `task.message` is the error.
 local function add(task)
   local added
   if task.kind == 'dead' then
@@ -65,7 +67,8 @@ local function add(task)
   return 'moved'
 end
 
--- Adds a unique task if it is due, and takes its lock under one of the two keys. Returns its outcome for the script's reply.
+-- Adds a unique task if it is due, and sets its lock to `value` for `lasts` ms. Returns its outcome for the script's reply.
+-- The lock's key is `shared_key`, or `scoped_key` if a task with another name or queue holds the shared one.
 local function add_unique(task, shared_key, scoped_key, value, lasts)
   local key, is_already_set = choose_lock(shared_key, scoped_key, value)
   if not is_due(task.member) then return 'gone' end
@@ -75,6 +78,7 @@ local function add_unique(task, shared_key, scoped_key, value, lasts)
   local trial = redis.pcall('SET', key, value, 'XX', 'PX', lasts)
   if type(trial) == 'table' then return trial end
 
+  -- The message tells the worker which key to release.
   if key == scoped_key then task.message = with_lock(task.message, key) end
   local outcome = add(task)
   if outcome == 'moved' then redis.call('SET', key, value, 'NX', 'PX', lasts) end

@@ -23,6 +23,7 @@ while values[count_at] do
   if entry_id.err then return entry_id end
   ids[#ids + 1] = entry_id
 
+  -- `retry` is a task's last field.
   local task_id = id_in_retry_field(values[last])
   if task_id then push_pair(moved, task_id, entry_id) end
   count_at = last + 1

@@ -2,6 +2,10 @@
 -- then those that have been idle for the reclaim delay. It does not read them.
 -- Only a first delivery is counted here. A later one counts once its task starts, see `count_delivery.lua`.
 --
+-- An *instance* is a running process, with a consumer of its own. An entry's *holder* is the consumer for which it is pending.
+-- Some holders are only names under which entries wait: entries that an instance has handed back, entries whose task it does not
+-- know, and *suspects*, which were running during several crashes.
+--
 -- Only one consumer at a time searches through all pending entries, 1000 per call. The key `search` has the id at which
 -- the search continues, and the consumer. It expires if that consumer stops searching.
 --
@@ -36,10 +40,13 @@ local now = server_millis()
 local by_holder = redis.call('XPENDING', stream, group)[4] or {}
 local excused, grace_pause = note_look(last_look, now, times, #by_holder > 0)
 
--- The other consumers, under which entries wait, have a colon after the group.
+-- Whether a consumer belongs to an instance. The names under which entries only wait start with `<group>:`.
 local function is_instance(holder) return string.sub(holder, #group + 1, #group + 1) ~= ':' end
 
 local claimed, deleted = {}, {}
+
+-- Claims an entry that has had `count` deliveries. Lists it in `claimed`, or in `deleted` if the stream no longer has it.
+-- `has_waited` says that it has waited long enough for an instance that knows its task.
 local function claim(id, count, has_waited)
   if not claimed[1] then check_reading(stream) end
   if #redis.call('XCLAIM', stream, group, consumer, 0, id, 'RETRYCOUNT', math.max(count, 1), 'JUSTID') == 0 then
@@ -47,15 +54,18 @@ local function claim(id, count, has_waited)
     deleted[#deleted + 1] = id
     return
   end
+  -- Each delivery resets the idle time, so for an entry with many deliveries the time in its id decides.
   local added = tonumber(string.match(id, '^%d+'))
   if count >= enough_deliveries and now - added >= patience then has_waited = true end
   claimed[#claimed + 1] = {id, count + 1, has_waited and 1 or 0}
   left = left - 1
 end
 
--- Returns the script's reply if there is no room for all of them.
+-- Claims the entries of the consumers in `taken_from`, and at most one suspect. Returns the script's reply if those consumers
+-- have more entries than the caller takes, and otherwise nil.
 local function claim_waiting()
   local holders = '\n' .. taken_from .. '\n'
+  -- A `holder` is {consumer, count}. An `entry` is {id, consumer, idle ms, deliveries}.
   for _, holder in ipairs(by_holder) do
     if holder[1] == suspects and left > 0 then
       local entry = redis.call('XPENDING', stream, group, '-', '+', 1, suspects)[1]
@@ -69,7 +79,8 @@ local function claim_waiting()
   end
 end
 
--- Returns the script's reply.
+-- Does one step of the search for entries that have been idle for the reclaim delay, and claims them. Does nothing while another
+-- consumer is searching. Returns the script's reply.
 local function claim_idle()
   if most + most_idle == 0 then return {claimed, deleted, 0, grace_pause or false, false} end
   left = most + most_idle - #claimed
@@ -85,12 +96,15 @@ local function claim_idle()
   local pending = redis.call('XPENDING', stream, group, from, '+', BUDGET_ENTRIES)
   local pause, has_more, returned = grace_pause or delay, 0, string.match(taken_from, '[^\n]*$')
   local excused_since = false
+  -- An `entry` is {id, consumer, idle ms, deliveries}.
   for _, entry in ipairs(pending) do
     local idle = entry[3]
     -- Either the entry was delivered just now, or the server's clock has been set back since. In the second case the idle
     -- time would stay 0 until the clock has caught up, so it is counted from now on.
     if idle == 0 then redis.call('XCLAIM', stream, group, entry[2], 0, entry[1], 'JUSTID') end
+    -- An entry whose task is unknown waits `patience` ms longer. Only then does `idle` differ from `entry[3]`.
     if idle >= delay and string.sub(entry[2], 1, #unknown_prefix) == unknown_prefix then idle = idle - patience end
+    -- `excused` is the ms since a possible outage began, which do not count as idle time.
     local remaining = delay + (excused or 0) - idle
     -- Go reclaims once in each reclaim delay, so an entry that it has reclaimed becomes due just when it looks again.
     if entry[4] > 1 and is_instance(entry[2]) then remaining = remaining - head_start end
@@ -100,7 +114,8 @@ local function claim_idle()
     elseif left > 0 then
       claim(entry[1], entry[4], idle ~= entry[3])
     elseif idle == entry[3] and entry[4] <= 2 then
-      -- The next free worker of any instance takes it before new entries. One that keeps coming back must not starve those.
+      -- The caller has no room, so the entry is handed back: the next free worker of any instance takes it before new entries.
+      -- An entry with more deliveries is not handed back, since it could starve the new ones.
       if #redis.call('XCLAIM', stream, group, returned, 0, entry[1], 'IDLE', idle, 'JUSTID') == 0 then
         deleted[#deleted + 1] = entry[1]
       end

@@ -1,4 +1,5 @@
--- Keeps finished tasks. ../finished.rs has the format.
+-- Keeps a record of each finished task for a while, so that users can look it up. ../finished.rs has the format.
+-- A `task` here is the table that `endings.add` in settle/end.lua describes.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
@@ -8,14 +9,16 @@
 -- Beyond as many records as it adds, a script deletes this many, so that a lower limit takes effect.
 local EXTRA_DELETIONS = 100
 
--- The JSON that describes a task of `endings.add`: its message, or else its member of a set, or else only its name.
+-- The JSON that describes a task. Callers know different parts of it, so this takes the best that is there: the message that was
+-- given, the message in its stream entry, its member of the delayed set, or only its name.
 local function message_of(task)
   if task.message then return task.message end
   local message = task.fields and value_of(task.fields, 'payload')
   return message or task.member or cjson.encode({task = task.name})
 end
 
--- Collects the tasks to keep, until `finished.commit`. Returns nil if the server is full, where tasks have to end all the same.
+-- Returns a table whose `add` collects finished tasks, and whose `commit` stores them.
+-- Returns nil if the server is out of memory: the tasks then end without a record.
 local function open_finished(queue)
   if not pcall(check_memory, queue.finished_expiries) then return nil end
 
@@ -30,8 +33,9 @@ local function open_finished(queue)
   local expiries, values = {}, {}
   local finished = {}
 
-  -- Notes the record of a task of `endings.add`.
+  -- Notes a task's record, for `commit` to store.
   function finished.add(task, outcome)
+    -- `run` has the number of attempts, and perhaps details of the last one. Without it, the field `retry` gives that number.
     local run = task.run
     if not run then
       local retry = task.fields and value_of(task.fields, 'retry')
@@ -43,7 +47,8 @@ local function open_finished(queue)
     push_pair(values, task.id, outcome .. ' ' .. now .. ' ' .. run .. '\n' .. message)
   end
 
-  -- Deletes up to `count` records that expire too late, and as many of those beyond the newest `most_kept`.
+  -- Enforces `most_kept`. Deletes up to `count` records that would outlast the current retention, and then up to `count` of
+  -- those that are older than the newest `most_kept`.
   local function delete_excess(count)
     -- Records from a longer retention would pass for the newest. The minute allows for a clock that was set back.
     local too_late = digits(records.now() + kept_ms + 60000)
@@ -55,6 +60,7 @@ local function open_finished(queue)
     in_parts(excess, records.delete)
   end
 
+  -- Stores the noted records, and deletes old ones if their number is limited.
   function finished.commit()
     local added_count = math.floor(#values / 2)
     if added_count == 0 then return end

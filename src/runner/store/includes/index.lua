@@ -1,4 +1,4 @@
--- Writing the indexes that index.rs explains.
+-- Writes a stream's index: a sorted set that finds a task's entry by the task's id. inspect/index.rs has the rules.
 --#include "index_member.lua"
 
 -- A search scans this many entries in its first step, so a stream with no more needs no index.

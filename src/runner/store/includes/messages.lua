@@ -23,6 +23,7 @@ local function parse_head(json)
   local text = head_json(json)
   if text then head = decode(text) end
 
+  -- The head is enough if it has the fields that callers need. A very large JSON is never decoded in full.
   local is_whole_message = head.task_name and head.unique_lock_value
   local is_whole_delayed_task = head.task and head.id
   if is_whole_message or is_whole_delayed_task or #json > BUDGET_BYTES then return head end
@@ -55,7 +56,8 @@ end
 -- Whether the start of a message shows that its task has no unique lock. If not, only `parse_head` can tell.
 local function is_plain_message(message) return string.sub(message, 1, 15) == '{"unique":false' end
 
--- The head with a null payload. Returns the whole JSON if the head lacks `name_field`, the field with the task's name.
+-- Shortens a task's JSON to its head and a null payload. `name_field` is the field with the task's name. If the head lacks that
+-- field, the JSON is returned unchanged, so that the name is not lost.
 local function without_payload(json, name_field)
   local _, colon_at = string.find(json, '"payload":', 1, true)
   if not colon_at then return json end
@@ -77,6 +79,7 @@ local function with_unique_key(message, unique_key)
 end
 
 -- Returns a delayed task's JSON and its id. `before_time` is the JSON from the id's first character up to the value of `time`.
+-- `time` is the due time in Unix seconds, and `after_time` is the rest of the JSON.
 local function pack_delayed(before_time, time, after_time)
   local id = string.match(before_time, '^[^"]+')
   return '{"id":"' .. before_time .. time .. after_time, id

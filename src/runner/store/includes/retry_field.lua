@@ -1,10 +1,10 @@
 -- An entry's field `retry`, with which a task keeps its id in a new entry. It is the last field, and its value is
 -- `<task id> <attempts> <group>`. The attempts are those before this entry. The group is the one that has retried the task, and
--- is empty for a task that was only delayed or held back.
+-- is empty for a task that was only delayed, or held back by a limit. `fields` is an entry's list of names and values in turn.
 
 local function pack_retry_field(id, attempts, group) return id .. ' ' .. attempts .. ' ' .. group end
 
--- The value for a task that has not run yet.
+-- The value of `retry` for a task that has not run yet: no attempts, and an empty group.
 local function first_retry_field(id) return id .. ' 0 ' end
 
 -- Whether an entry's fields end with the value for a task that has not run yet.
@@ -28,7 +28,7 @@ local function add_retry_field(fields, value)
   table.insert(fields, value)
 end
 
--- Removes the name and the value of the field that `read_retry_field` has found.
+-- Removes the name and the value of `retry` from the end of an entry's fields. The caller has checked that it is there.
 local function remove_retry_field(fields)
   table.remove(fields)
   table.remove(fields)

@@ -6,7 +6,8 @@ local function pack_retry_member(id, fields, why) return cmsgpack.pack(id, field
 -- Returns the task's id, fields and error. It checks nothing, and fails if the member is not MessagePack.
 local function unpack_retry_member(member) return cmsgpack.unpack(member) end
 
--- Returns the task's id, fields and error. A member that somebody else has written becomes the message of a task without an id.
+-- Returns the task's id, fields and error, and never fails. A member with another layout is returned as the field `payload` of a
+-- task whose id and error are empty.
 local function parse_retry_member(member)
   local is_decoded, id, fields, why = pcall(cmsgpack.unpack, member)
   local is_ours = is_decoded and type(id) == 'string' and type(fields) == 'table'

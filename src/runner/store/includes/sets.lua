@@ -1,4 +1,5 @@
--- Reading the sorted sets of delayed and failing tasks in bounded steps.
+-- Reading the sorted sets of delayed and failing tasks in bounded steps. A *failing* task waits for its next retry.
+-- A *cursor* is `<score> <skipped> <prefix>`. It points past the first `skipped` members with that score and prefix.
 --#include "lists.lua"
 --#include "reads.lua"
 --#include "retry_member.lua"
@@ -30,8 +31,8 @@ local function seek(key, score, prefix)
   return low, bytes
 end
 
--- Returns a cursor for the member at a rank, and that member's score. Nil if there is none. Ranks shift between calls, so a
--- cursor is `<score> <skipped> <prefix>`: the member follows `skipped` others that have the same score and prefix.
+-- Returns a cursor for the member at a rank, and that member's score. Nil if there is none.
+-- The rank itself would not do as a cursor, since ranks shift between calls.
 local function cursor_at_rank(key, rank)
   -- Enough for the id with which a member starts.
   local PREFIX_BYTES = 44
@@ -69,8 +70,9 @@ local function walk_set(key, cursor, limit, visit)
   return cursor_at_rank(key, rank)
 end
 
--- Like `walk_set`, for a script that removes the members it visits. Its cursor is `<left> <cursor of walk_set>`. `left` counts
--- down from the set's initial size, so that new members do not prolong the walk.
+-- Visits at most `limit` members or 1 MiB, for a script that then removes them. Returns the next cursor, or nil at the end.
+-- Its cursor is empty at first, and then `<left> <cursor of walk_set>`. `left` counts down from the set's initial size, so that
+-- new members do not prolong the walk.
 local function drain_set(key, cursor, limit, visit)
   if cursor == '' then cursor = redis.call('ZCARD', key) .. ' ' end
   local left, walk_cursor = string.match(cursor, '^(%d+) (.*)$')
@@ -94,5 +96,6 @@ local function member_row(state, key, member)
     local id, fields, why = parse_retry_member(member)
     return {state, {id, fields}, why, score}
   end
+  -- A delayed task has no error. Its id is left empty, since it is in the member's JSON.
   return {state, {'', {'delayed', member}}, '', score}
 end

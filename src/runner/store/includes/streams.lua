@@ -1,4 +1,6 @@
 -- Reading the queue's stream and the dead letters in bounded steps.
+-- A task's id is that of its first entry. A later entry, such as a retry, has the task's id in its field `retry`.
+-- A stream's *index* finds entries by task id. Its *mark* is a member with the entry id up to which the index is complete.
 --#include "emptied.lua"
 --#include "ids.lua"
 --#include "index_member.lua"
@@ -20,7 +22,8 @@ local function newest_id(key)
   return entry[1]
 end
 
--- Whether a backward range begins before an id. Its `bound` is '+', a time in ms, an id, or '(' and an id to exclude.
+-- Whether `bound`, the start of an XREVRANGE, is already below an id, so that the range cannot contain that id.
+-- `bound` is '+', a time in ms, an id, or '(' and an id to exclude.
 local function is_past(bound, id)
   local LARGEST_SEQUENCE = '18446744073709551615'
 
@@ -86,6 +89,7 @@ local function queue_stream(key, group)
     local task_id, _, retried_by = read_retry_field(fields)
     if not task_id then return entry_id, true end
 
+    -- Every group of the stream sees a retry's entry, but it is only for the group that has retried the task.
     local is_foreign = self.is_shared and retried_by ~= '' and retried_by ~= group
     return task_id, not is_foreign
   end
@@ -100,7 +104,8 @@ local function queue_stream(key, group)
   -- The state of an unacknowledged entry that this consumer has. `consumer` is nil if nobody has fetched it.
   function self.state(consumer)
     if not consumer then return 'waiting' end
-    -- These consumers are not instances. Entries that were handed back wait under their names.
+    -- These consumers are not processes, but names under which entries wait: those that a worker has handed back, those that are
+    -- suspected of causing crashes, and those whose task name a worker did not know.
     if consumer == group .. ':returned' or consumer == group .. ':suspects' then return 'waiting' end
     if starts_with(consumer, group .. ':unknown:') then return 'unhandled' end
     return 'running'
@@ -115,28 +120,35 @@ local function queue_stream(key, group)
   return self
 end
 
--- The dead letters as one group sees them, with the functions `task`, `open` and `start` of `queue_stream`.
+-- The dead letters as one group sees them. It has the same functions `task`, `open` and `start` as `queue_stream`, so that
+-- callers can read either stream.
 local function dead_letters(key, group)
   local self = {key = key, kind = 'dead'}
 
   -- Returns the id of a letter's task, whether the letter counts as this group's, and whether it names no group.
   function self.task(letter_id, fields)
     local letter = to_map(fields)
+    -- A delayed task's letter has the id only in the task's JSON. If a letter has no task id at all, its own id stands in.
     local task_id = letter.id
     if not task_id and letter.delayed then task_id = id_in_delayed(letter.delayed) end
 
+    -- Letters of delayed tasks and of older releases name no group. They count for every group.
     local has_no_group = not letter.group
     local is_ours = has_no_group or letter.group == group
     return task_id or letter_id, is_ours, has_no_group
   end
 
-  -- Nobody fetches or acknowledges letters, so all are open and none has an XPENDING row.
+  -- An empty table means that an entry has not ended and is not pending. Nobody fetches letters, so that is true of all.
   function self.open() return {} end
+
+  -- The XRANGE bound at which a scan starts. No letter is ever acknowledged, so none is skipped.
   function self.start() return '0-0' end
   return self
 end
 
--- The sorted names, from `first_name` on, of the consumers that have entries in a state. 'handed back' is any but 'running'.
+-- The sorted names of the consumers that have entries in a state. `view` is from `queue_stream`. `state` is 'waiting',
+-- 'unhandled', 'running', or 'handed back' for both of the first two. Names before `first_name` are left out, so that a walk can
+-- resume there.
 local function consumers_in_state(view, state, first_name)
   local names = {}
   for _, row in ipairs(redis.call('XINFO', 'CONSUMERS', view.key, view.group)) do
@@ -151,7 +163,8 @@ end
 
 -- Calls `visit(id, fields, XPENDING row)` for at most `limit` entries of a `queue_stream` that are in a state, up to the id `to`.
 -- Pending entries come first, by consumer. For the state 'waiting', those that nobody has fetched follow, without a row.
--- Returns the next cursor, or nil at the end. A cursor is `<last id> <its consumer>`, with an empty consumer in the second part.
+-- Returns the next cursor, or nil at the end. A cursor is empty at first, and then `<last id> <its consumer>`. The consumer is
+-- empty once the walk has reached the entries that nobody has fetched.
 local function walk_queue(view, state, cursor, to, limit, visit)
   local cursor_id, cursor_consumer = string.match(cursor, '^(%S+) (.*)$')
   local is_past_consumers = cursor_consumer == ''
@@ -191,11 +204,13 @@ end
 -- The id up to which a stream's index is complete, if that is known.
 local function read_mark(index)
   local from, to = index_range_of_mark()
+  -- A migrating cluster slot refuses an index that this script has emptied. `call_or` then returns the empty list.
   local mark = call_or({}, 'ZRANGE', index, from, to, 'BYLEX', 'LIMIT', 0, 1)[1]
   return mark and entry_in_index_mark(mark)
 end
 
--- Removes an index's mark once all entries up to it have ended.
+-- Removes an index's mark once all entries up to it have ended, since a search skips those anyway.
+-- `stream` is from `queue_stream` or `dead_letters`.
 local function drop_passed_mark(stream, index)
   local mark = read_mark(index)
   if not mark then return end

@@ -1,4 +1,6 @@
--- Does one step of the search for a task in one place. index.rs explains the indexes.
+-- Does one step of the search for a task in one place. It asks that place's index first, and then scans what the index may lack.
+-- A stream's index has a *mark*: the entry id up to which it is complete. The retries' index has task ids, under the same scores
+-- as the retries. index.rs has the rules. A *row* describes a task in the reply, and row.rs reads it.
 -- KEYS for 'queue': stream, its index, retries, their index, and the records of limits, lanes and limited tasks.
 -- For 'dead': dead letters, their index. For 'delayed': the set.
 -- ARGV: place, group, cursor (empty at first), the task's id, the score that the id implies ('any' if unknown).
@@ -30,11 +32,12 @@ local limit = is_first and SHORT_STREAM or FIND_BUDGET_ENTRIES
 local function row_if_wanted(stream, id, fields)
   local task_id, is_ours = stream.task(id, fields)
   if task_id ~= wanted or not is_ours then return nil end
+  -- This is nil for an acknowledged entry, the XPENDING row for a pending one, and otherwise an empty table.
   local pending = stream.open(id)
   return pending and entry_row(stream, id, fields, pending)
 end
 
--- Returns the wanted task's row if it is in `likely_entry`, or else in an entry that the index has for it.
+-- Returns the wanted task's row if it is in the entry with the id `likely_entry`, or else in an entry that the index has for it.
 local function look_up_entry(stream, index, likely_entry)
   local from, to = index_range_of_task(wanted)
   local candidates = redis.call('ZRANGE', index, from, to, 'BYLEX', 'LIMIT', 0, 100)
@@ -49,8 +52,8 @@ local function look_up_entry(stream, index, likely_entry)
   end
 end
 
--- The bound at which a scan continues: after the acknowledged entries, the index's mark and the previous step's last entry.
--- Also returns whether entries before it are missing from the index, because an earlier step was unable to write.
+-- The XRANGE bound at which a scan continues: after the acknowledged entries, the index's `mark` (if any) and `scanned_to`, the
+-- previous step's last entry. Also returns whether there is a gap: entries that an earlier step has scanned but not indexed.
 local function scan_start(stream, mark, scanned_to)
   local from = stream.start()
   if mark and not is_before(mark, from) then from = '(' .. mark end
@@ -81,16 +84,18 @@ local function scan_stream(stream, index)
   local last_id, has_more = walk_stream('XRANGE', stream.key, from, end_id, limit, function(id, fields)
     local task_id = stream.task(id, fields)
     if task_id == wanted and not row then row = row_if_wanted(stream, id, fields) end
+    -- A task that has the id of its entry is found without the index.
     if task_id ~= id and stream.open(id) then push_pair(unindexed, '0', index_member(task_id, id)) end
   end)
   if has_more then scans.stream = {last_id, end_id} else scans.stream = nil end
 
+  -- After a gap, a new mark would claim that the entries in the gap are indexed.
   local should_index = last_id and not has_gap and redis.call('XLEN', stream.key) > SHORT_STREAM
   if should_index then extend_index(index, unindexed, mark, last_id) end
   return row
 end
 
--- The row of a sorted set's member with this score and prefix, if there is one.
+-- The row of a sorted set's member with this score and prefix, if there is one. The row's `state` is 'failing' or 'delayed'.
 local function look_up_member(state, key, score, prefix)
   local rank = seek(key, score, prefix)
   local member = redis.call('ZRANGE', key, rank, rank)[1]
@@ -100,8 +105,9 @@ end
 
 local function score_at(key, rank) return redis.call('ZRANGE', key, rank, rank, 'WITHSCORES')[2] end
 
--- Scans one step of a sorted set, and returns the row of the first member that `matches`. After the first step,
--- `choose_end_score` tells up to which score further steps go, or returns nil if none is needed.
+-- Scans one step of a sorted set, and returns the row of the first member that `matches`. `state` goes into that row.
+-- After the first step, `choose_end_score` tells up to which score further steps go, or returns nil if none is needed.
+-- `scans.set` carries the cursor and that score to the next step, and is nil once the scan is over.
 local function scan_set(state, key, matches, choose_end_score)
   if is_first then scans.set = {''} end
   if not scans.set then return nil end
@@ -125,12 +131,13 @@ local function index_lacks_retries(from, to)
 end
 
 -- The score up to which the retries have to be scanned, or nil if their index is complete.
+-- `indexed_score` is the wanted task's score in the index, or false. The caller did not find the task at that score.
 local function end_of_unindexed_retries(indexed_score)
   -- Retries with a short delay are not indexed, and all of them are due by `soon`.
   local next_second = (math.floor(server_millis() / 1000) + 1) * 1000
   local soon = digits(next_second + SHORT_DELAY)
 
-  -- A score that has not led to the task shows that another version has moved it.
+  -- If the index has a wrong score, a release that keeps no index has moved the task. It can then be anywhere in the set.
   if indexed_score or index_lacks_retries('(' .. soon, '+inf') then return score_at(retries_key, -1) end
   if index_lacks_retries(score_at(retries_key, 0), soon) then return soon end
   return nil
@@ -139,7 +146,8 @@ end
 -- One function for each place. It returns the task's row if this step finds it.
 local find = {}
 
--- One script covers the limits, the stream and the retries, since a task moves back and forth between them.
+-- Looks among the tasks that limits hold back, in the stream, and in the retries. One script covers all three, since a task
+-- moves back and forth between them.
 function find.queue()
   local stream = queue_stream(place_key, group)
   local indexed_score = redis.call('ZSCORE', retries_index, wanted)
@@ -149,6 +157,7 @@ function find.queue()
   local limited = limits.task(wanted)
   if limited and is_held_back(limited) then return limited_row(limits, limited, limits.list_fields(limited)) end
 
+  -- A task that its limits have let into the stream has its entry's id in its record. Most others have the id of their entry.
   local admitted_entry = limited and limited.entry
   local row = look_up_entry(stream, place_index, admitted_entry or wanted)
   if not row and indexed_score then row = look_up_member('failing', retries_key, indexed_score, prefix) end
@@ -164,6 +173,7 @@ function find.dead()
   return look_up_entry(dead, place_index, wanted) or scan_stream(dead, place_index)
 end
 
+-- Looks at the score that the task's id implies, and at the score that a requeued dead letter gets. Then it scans the set.
 function find.delayed()
   local REQUEUED_SCORE = '0'
   local prefix = delayed_prefix(wanted)

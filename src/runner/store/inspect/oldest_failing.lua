@@ -22,7 +22,8 @@ for _, name in ipairs(cjson.decode(json)) do wanted[name] = true end
 local examples_left = 0
 if cursor == '' then examples_left = 4 end
 
--- Whether an error says that the task could not start. A handler's own error can have the same words, but only after 'failed: '.
+-- Whether the error `why` says that the task could not start. `could_not_start` counts only right after `, attempt <n>) `, since
+-- a handler's own error can have the same words later in the text.
 local function is_refusal(why)
   if starts_with(why, unreadable) then return true end
   local after_attempt = string.match(why, ', attempt %d+%) (.*)') or ''
@@ -33,13 +34,14 @@ local rows = {}
 -- The position in `rows` for each kind of task. A kind is a name, and whether the task has started.
 local positions = {}
 
--- Keeps a task's row, unless an older task of its kind has one.
+-- Puts a member's task into `rows`, which keeps only the oldest task of each kind: a name, and whether the task has started.
 local function keep_if_oldest(member)
   local id, fields, why = parse_retry_member(member)
   local name = task_name(value_of(fields, 'payload') or '')
   local started_flag = 0
   if not is_refusal(why) then
     started_flag = 1
+    -- The walk no longer has to look for a started task with this name.
     wanted[name] = nil
   end
 

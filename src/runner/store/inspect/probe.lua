@@ -1,4 +1,6 @@
 -- Reads what a queue's statistics leave out, in bounded samples.
+-- A *batch* is a set of tasks, with a final task that runs after them. It is *open* while tasks can be added, and then *sealed*.
+-- Batches are stored among other named *records*, and a sorted set has the records' names by expiry.
 -- KEYS: retries, own delayed tasks, delayed tasks of workflows, outbox, expiries of the records, schedules.
 -- Returns the time in Unix ms; for each of the first four keys its size and its first score; the names and expiries of
 -- unfinished batches; the names of some declared schedules; and whether there are stored ones (1 or 0).
@@ -47,8 +49,8 @@ local function sample_batches(now)
   local has_read_all = #first_records < 2 * SAMPLE
   if has_read_all then return batches end
 
-  -- Other records lie among the batches, so two more samples begin with the batches that have just become suspect.
-  -- A batch's expiry tells when it last changed. One that changed now would have one of these.
+  -- Other records may have filled that sample. So two more start at the open and at the sealed batches that have been unchanged
+  -- just long enough to look stuck. Each change renews a batch's expiry: one that changed now would have one of these.
   local open_expiry = now + OPEN_BATCH_LASTS_MS
   local sealed_expiry = now + SEALED_BATCH_LASTS_MS
   collect_batches(batches, sample_backwards(open_expiry - OPEN_SUSPECT_AFTER_MS, now))
@@ -58,6 +60,7 @@ end
 
 -- Returns the names of some declared schedules, or false if the user may not scan. The caller then reads them in full.
 local function sample_schedule_names()
+  -- A schedule has several fields in the hash. Matching only `done:<name>` finds each schedule once.
   local reply = redis.pcall('HSCAN', schedules, 0, 'MATCH', done_field('*'), 'COUNT', SCANNED_FIELDS)
   if reply.err then return false end
 

@@ -17,7 +17,8 @@ if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 local stale = {}
 
 -- Checks one batch of the retries' index, and adds to `stale`. Returns the next cursor, which is a rank, or false at the end.
--- A runner's ACL has no ZCOUNT to seek with. So a member counts as live while any task has its score.
+-- The index has task ids, under the same scores as the tasks. Finding one task among those with a score needs ZCOUNT, which a
+-- runner's ACL lacks. So an id counts as live while any task has its score.
 local function sweep_retries()
   local rank = tonumber(cursor) or 0
   local ids_and_scores = redis.call('ZRANGE', index, rank, rank + BUDGET_TASKS - 1, 'WITHSCORES')
@@ -41,7 +42,9 @@ local function sweep_retries()
 end
 
 -- Checks one batch of a stream's index, and adds to `stale`. Returns the next cursor, which is a member, or false at the end.
+-- A member names a task and its entry. It is stale if the entry was acknowledged or deleted.
 local function sweep_stream(stream)
+  -- The *mark* is a special member, which tells up to which entry the index is complete. It goes once those entries have ended.
   drop_passed_mark(stream, index)
   local members = call_or({}, 'ZRANGE', index, '(' .. cursor, '+', 'BYLEX', 'LIMIT', 0, BUDGET_TASKS)
   local bytes_left = BUDGET_BYTES

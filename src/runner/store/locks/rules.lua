@@ -1,4 +1,6 @@
--- The rules for taking a unique lock. `QueueKeys::lock_keys` explains its two keys.
+-- The rules for taking a unique task's lock. A lock's *scope* is a hash of its stream and its task's name. Locks with different
+-- scopes do not exclude each other, so a lock has two possible keys. A task prefers the *shared* key, the only one that Go and
+-- older releases know. It takes its *scoped* key if a task of another scope holds the shared one.
 --#include "../includes/messages.lua"
 
 -- The value of a lock, if it is held. A key of another type counts as held, with an empty value. After any other error the lock
@@ -20,7 +22,8 @@ local function lock_holder(key)
 end
 
 -- Chooses the key for a lock with this value: the shared one, or the scoped one if another scope holds the shared one.
--- Returns that key, or nil for a duplicate. With a key, it also returns whether an earlier attempt has set it.
+-- Returns that key, and whether an earlier attempt has already set it. If the task is a duplicate, the key is nil, and the
+-- second result means nothing.
 local function choose_lock(shared, scoped, value)
   -- A scope is `@` and 16 characters. It ends the scoped key and the lock's value.
   local SCOPE_BYTES = 17
@@ -32,7 +35,7 @@ local function choose_lock(shared, scoped, value)
   local holder = lock_holder(shared)
   if not holder then return shared, false end
   local scope = string.sub(scoped, -SCOPE_BYTES)
-  -- An older leader makes the same value without the scope.
+  -- A leader of an older release sets the same value for this task, but without the scope.
   if holder == value or holder .. scope == value then return shared, true end
 
   local holder_scope = string.match(holder, '@%w+$')

@@ -1,4 +1,7 @@
--- Takes one batch out of the legacy queue. On one server it goes straight to the target, on a cluster to the outbox.
+-- Takes one batch out of the legacy queue, which older releases used by default. On one server it goes straight to the target.
+-- On a cluster it is *staged* in the outbox, a hash from which the caller delivers it. The *scope* says what may be taken:
+-- 'owned' is what clearly belongs to the group, and 'claimed' also what an operator says does. 'staged' takes nothing new, and
+-- only returns a batch that is in the outbox already.
 -- KEYS: those of `fence`; then outbox, source, cancelled tasks (only read for 'tasks'), and the target unless this is a
 -- cluster.
 -- ARGV: those of `fence`, and a seed for ids; then 'tasks', 'retries' or 'dead'; group; the scope ('staged', 'owned' or
@@ -39,6 +42,7 @@ end
 -- Adds an entry's task to `items`, or to `dropped` if it is cancelled. Its deliveries count as attempts. Returns false, and does
 -- neither, if the entry is another group's retry.
 local function take_task(entry_id, fields, deliveries)
+  -- Only a task that has moved to a new entry has the field `retry`. Its new value keeps the task's id in the target.
   local task_id, earlier_attempts, retried_by = read_retry_field(fields)
   if task_id then
     if retried_by ~= '' and retried_by ~= group then return false end
@@ -50,6 +54,7 @@ local function take_task(entry_id, fields, deliveries)
 
   if redis.call('ZSCORE', cancelled, task_id) then
     local message = to_map(fields).payload or ''
+    -- The reply gets the message without its payload.
     table.insert(dropped, head_json(message) or '{}')
   else
     local attempts = digits(earlier_attempts + deliveries)
@@ -89,19 +94,19 @@ local function find_idle_group()
   end
   if not info then return nil end
 
-  -- An instance may have started since the survey.
+  -- The caller has checked both, but another process may have started to use the stream since.
   if others > 0 and not is_claimed then return nil end
   if #active_consumers(source, group, least_idle) > 0 then return nil end
   return info, others
 end
 
--- How many fields the runner has added at the end of a dead letter.
+-- How many fields the runner has added after the task's own when it wrote a dead letter. `fields` has names and values in turn.
 local function count_runner_fields(fields)
-  -- `id`, `attempts`, `group` and `error`.
+  -- A letter that names its group, the `owner`, ends with `id`, `attempts`, `group` and `error`.
   if owner(fields) then return 4 end
-  -- The same without `group`.
+  -- An older letter ends with `id`, `attempts` and `error`.
   if fields[#fields - 3] == 'attempts' then return 3 end
-  -- Only `error`.
+  -- Any other ends with only `error`.
   return 1
 end
 
@@ -118,13 +123,15 @@ end
 -- Redis rolls nothing back, so a reader first tries the removal's commands in a way that changes nothing.
 local read = {}
 
--- Reads abandoned entries, or if there are none, entries that the group has not fetched.
+-- Fills `items` with pending entries that have been idle for the reclaim delay, or if there are none, with unfetched entries.
+-- Returns whether there may be more, and a function that removes them from the source. Returns nothing if none may be taken.
 function read.tasks()
   if not is_stream(source) then return end
   local info, others = find_idle_group()
   if not info then return end
 
   local delivered = info['last-delivered-id']
+  -- These two calls change nothing. They fail now if `remove` would, before the target is written.
   check_access(source, 'XACK', 'XDEL')
   redis.call('XGROUP', 'SETID', source, group, delivered)
 
@@ -137,6 +144,7 @@ function read.tasks()
     end)
   end
 
+  -- Moves the group past the entries that were read, and acknowledges the pending ones. Deletes none that other groups may need.
   local function remove()
     redis.call('XGROUP', 'SETID', source, group, delivered)
     if #abandoned > 0 then redis.call('XACK', source, group, unpack(abandoned)) end
@@ -145,7 +153,8 @@ function read.tasks()
   return has_more, remove
 end
 
--- Reads the first failing tasks. Each item is a member and its score.
+-- Fills `items` with the first tasks that wait for a retry, each as a member and its score. Returns true, since there may be
+-- more, and a function that removes them from the source. Returns nothing once the source is empty.
 function read.retries()
   if redis.call('EXISTS', source) == 0 then return end
   check_access(source, 'ZREM')
@@ -165,10 +174,12 @@ function read.retries()
   return true, remove
 end
 
--- Reads the group's dead letters after the cursor that the outbox keeps.
+-- Fills `items` with the group's dead letters after the cursor that the outbox keeps. Returns whether there may be more, and a
+-- function that stores the new cursor and removes the letters from the source.
 function read.dead()
   if not is_stream(source) then return end
   local cursor = redis.call('HGET', outbox, 'cursor') or '0-0'
+  -- These two calls move nothing. They fail now if `remove` would, before the target is written.
   check_access(source, 'XDEL')
   redis.call('HSET', outbox, 'cursor', cursor)
 

@@ -1,4 +1,5 @@
 -- Reads one step of the failing tasks that are due soon, and keeps those whose payload an instance may have refused.
+-- An instance *refuses* a payload that it cannot read. The task then waits among the retries, and each retry *offers* it again.
 -- It goes by rank, since a runner's ACL has no ZCOUNT. A task that it misses when ranks shift is found in the next pass.
 -- KEYS: retries.
 -- ARGV: the first rank, most tasks, the longest pause between two offers in ms; two texts, of which the error of such a
@@ -20,9 +21,9 @@ for i = 6, #ARGV do is_wanted[tonumber(ARGV[i])] = true end
 
 local digests, rows = {}, {}
 
--- Whether a member has one of the two texts. Searching it is much quicker than decoding it.
+-- Whether a member contains either of the error texts that indicate a refusal. Searching it is much quicker than decoding it.
 local function may_be_refused(member)
-  -- A larger task is left to the ordinary offers, or every instance would keep reading it.
+  -- A larger task waits until its retry is due, or every instance would keep reading it.
   if #member > REFUSED_BUDGET_BYTES then return false end
   return string.find(member, one_text, 1, true) or string.find(member, other_text, 1, true)
 end
@@ -36,7 +37,7 @@ end
 -- Adds a task's digest to the reply, and the task itself if the caller wants it.
 local function keep(member)
   local id, fields, why = parse_retry_member(member)
-  -- Every refusal is recorded in this field.
+  -- A refusal always writes the field `counts`, so a task without it was not refused.
   if not value_of(fields, 'counts') then return end
 
   local digest = digest_of(value_of(fields, 'payload') or '')

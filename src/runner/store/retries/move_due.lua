@@ -25,6 +25,7 @@ local moves = open_moves(queue)
 
 -- The first `count` members that are due by a time in Unix ms. Further arguments are options of ZRANGE.
 local function due_by(time, count, ...)
+  -- A migrating cluster slot refuses the set once this script has emptied it. `call_or` then returns the empty list.
   return call_or({}, 'ZRANGE', retries, '-inf', digits(time), 'BYSCORE', 'LIMIT', 0, count, ...)
 end
 
@@ -39,10 +40,10 @@ end
 local function move_all(members)
   for i, member in ipairs(members) do
     if not pcall(append_task, member) then
-      -- What somebody else has written here becomes a task that cannot be read, so that it delays no other.
+      -- An invalid member must not block the others. It enters the stream as a message, which a worker will find unreadable.
       local added = try_append(queue, next_id(queue), 'payload', member)
       if added.err then
-        -- The empty member keeps the command valid if none has moved.
+        -- Removes the members that have moved. The empty one keeps the command valid if there are none.
         redis.call('ZREM', retries, '', unpack(members, 1, i - 1))
         return added
       end
@@ -72,6 +73,7 @@ local function move_due()
     bytes_left = bytes_left - bytes
     read_count = next_read_count(read_count, bytes)
   end
+  -- A budget is spent, so more tasks may be due right now.
   return 0
 end
 

@@ -17,18 +17,20 @@ check_access(retries, 'ZREM')
 local now = digits(server_millis())
 
 -- The rank at which this call starts. The first call starts after the tasks that are due already.
+-- A later call starts at the score `cursor_due`, after the `skipped` tasks that earlier calls have left at that score.
 local function first_rank()
   if cursor_due == '' then return redis.call('ZCOUNT', retries, '-inf', now) end
   return redis.call('ZCOUNT', retries, '-inf', '(' .. cursor_due) + skipped
 end
 
--- Makes a task due if it has the wanted name. Returns whether it has.
+-- Makes a task due if it has the wanted name, or if no name was given. Returns whether it did so.
 local function retry_if_wanted(member)
   local id, fields = parse_retry_member(member)
   local is_wanted = name == '' or task_name(value_of(fields, 'payload') or '') == name
   if not is_wanted then return false end
 
   redis.call('ZADD', retries, now, member)
+  -- Not every task is in the index, and a failure here only makes a search slower.
   redis.pcall('ZADD', index, 'XX', now, id)
   return true
 end

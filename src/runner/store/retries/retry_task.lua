@@ -16,12 +16,15 @@ local indexed_score = redis.call('ZSCORE', index, task_id)
 local now = digits(server_millis())
 
 local found
+
+-- Sets `found` if this member, which may be nil, starts with the wanted task's id.
 local function keep_if_wanted(member)
   if member and starts_with(member, prefix) then found = member end
 end
 
--- Whether the task can be at this score or later, although the index has not led to it. The index is wrong about tasks that an
--- older release has stored or moved, and lacks those with a short backoff.
+-- Whether a scan that has reached this score has to go on. It does if the index lists the task, but under a wrong score, as
+-- after an older release has moved it. It also does if the index lacks tasks from this score on, such as those with a short
+-- backoff.
 local function may_follow(score)
   if indexed_score then return true end
   return redis.call('ZCOUNT', index, score, '+inf') ~= redis.call('ZCOUNT', retries, score, '+inf')

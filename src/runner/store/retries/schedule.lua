@@ -43,12 +43,13 @@ local failed, deleted = {}, {}
 
 -- Whether a consumer still has an entry. If not, it was taken over, or an earlier call has done this and its reply was lost.
 local function is_still_held(entry, consumer, deliveries)
+  -- A row is {id, consumer, idle ms, deliveries}.
   local row = pending_rows[entry] or redis.call('XPENDING', stream, group, entry, entry, 1)[1]
   return row and row[2] == consumer and row[4] == deliveries
 end
 
--- Puts the first `count` values of an entry before the fields that the caller has sent, and packs the task's member again.
--- Returns false if the entry was deleted.
+-- Completes a task whose entry was too large for the caller to send. Puts the entry's first `count` names and values before the
+-- fields that the caller has sent, and packs the task's member again. Returns false if the entry was deleted.
 local function copy_fields(task, entry, count)
   local stored = redis.call('XRANGE', stream, entry, entry)[1]
   if not stored then return false end
@@ -60,15 +61,17 @@ local function copy_fields(task, entry, count)
   return true
 end
 
--- Ends a task instead of retrying it.
+-- Ends a task instead of retrying it. `is_deleted` tells the commit to delete the entry as well as acknowledge it.
 local function end_task(task, entry, outcome)
   endings.add({id = task.id, outcome = outcome, fields = task.fields, entry = entry, is_deleted = queue.deletes})
 end
 
--- Adds a task to `failed`. Ends it instead if it was deleted or cancelled, or if a newer task of its coalescing key replaces it.
+-- Adds a task to `failed`, the list of retries to store. Ends it instead if its entry `is_deleted`, if it was cancelled, or if a
+-- newer task with the same coalescing key replaces it. `postpones` says that the task itself has asked to run later.
 local function plan_retry(task, entry, is_deleted, postpones)
   -- The instance may not have heard of a cancellation in time.
   local is_gone = is_deleted or (endings.has_cancelled() and endings.is_cancelled(task.id, tag_of(task.fields)))
+  -- Only a coalescing task gets a `lane` here: the state of its key, with a line of waiting tasks. Its times are in µs.
   local lane, record = coalescing_lane(limits, task.id)
   if is_gone then return end_task(task, entry, 'cancelled') end
 
@@ -77,6 +80,7 @@ local function plan_retry(task, entry, is_deleted, postpones)
     if postpones then lane.postponed_until = 1000 * (now + task.delay) end
     if is_superseded(record, line_of_key(limits, lane)) then return end_task(task, entry, 'replaced') end
   end
+  -- The commit will acknowledge the entry. The task itself does not end.
   endings.leave_stream(task.id, entry, queue.deletes)
   failed[#failed + 1] = task
 end

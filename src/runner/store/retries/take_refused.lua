@@ -1,5 +1,6 @@
 -- Moves failing tasks to the stream, and fetches as many entries for a consumer. Unless the stream has a backlog, those are
 -- the same tasks: no other consumer can read in between. It stops after 1 MB, and skips a task that has moved.
+-- Other instances have *refused* these tasks because they could not read the payloads. The caller can, and so takes them early.
 -- KEYS: retries, stream, the index of each, and the records of limited tasks.
 -- ARGV: a seed for ids, group, consumer; then each task's member of the retries.
 -- Returns the ids of the entries.
@@ -15,7 +16,8 @@ local retries, stream = KEYS[1], KEYS[2]
 local queue = {stream = stream, retries_index = KEYS[3], index = KEYS[4], tasks = KEYS[5], seed = ARGV[1]}
 local group, consumer, members = ARGV[2], ARGV[3], slice(ARGV, 4)
 
--- A refusal adds its whole pause to the time that the task has waited. Takes back the part that has not passed.
+-- The JSON in the field `counts` has `unreadable_ms`: how long the task has waited for an instance that can read it. A refusal
+-- adds the whole pause in advance, so this subtracts the unused part. At least 1 remains, which shows that the task was refused.
 local function refund_pause(fields, unused_ms)
   local counts, at = value_of(fields, 'counts')
   if not counts then return end
@@ -34,7 +36,7 @@ local moves = open_moves(queue, true)
 local fetched = {}
 local bytes_left = BUDGET_BYTES
 
--- Moves a failing task to the stream before it is `due`.
+-- Moves a failing task to the stream before it is `due`, in Unix ms. The wait that it skips does not count as time waited.
 local function move_early(member, due)
   local id, fields = parse_retry_member(member)
   refund_pause(fields, math.max(due - now, 0))

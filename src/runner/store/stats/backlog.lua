@@ -1,11 +1,13 @@
+-- Counts a consumer group's backlog: the entries that it has not acknowledged.
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
 
--- The acknowledged entries that a worker did not live to delete. Nil beyond 1,000 or 1 MiB, which look like a history.
+-- Returns the ids of the entries that were acknowledged but not deleted, as when a worker crashes in between. `delivered` is the
+-- group's last delivered id. Returns nil beyond 1,000 entries or 1 MiB, since so many were probably kept on purpose.
 local function undeleted(stream, group, delivered)
   local GAPS, ids, from, bytes = 100, {}, '-', 0
   local pending = redis.call('XPENDING', stream, group, '-', '+', GAPS)
-  -- They lie between the pending ones, so no other entry has to be read.
+  -- They lie in the gaps between the pending entries, so only the first `GAPS` gaps are read.
   for i = 1, GAPS do
     -- After XGROUP SETID, a pending entry can come after the last delivered one.
     local is_last = not pending[i] or is_before(delivered, pending[i][1])
@@ -38,10 +40,12 @@ local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_
     end
   end
   local length = redis.call('XLEN', stream)
+  -- If the stream's acknowledged entries can be listed, all its other entries are open.
   local left_over = deletes and (known == 0 and {} or undeleted(stream, group, delivered))
   -- A task that is running can have been trimmed from the stream.
   local open, is_estimate = math.max(length - #(left_over or {}), pending), 0
   if not left_over and #redis.call('XRANGE', stream, '-', delivered, 'COUNT', 1) == 0 then
+    -- The stream has only entries that were never delivered.
     open = pending + length
   elseif not left_over then
     -- The server's `lag` is missing before 7.0, and can be too high after a deletion, a trim or a failover. So entries are
@@ -53,6 +57,7 @@ local function backlog(stream, group, deletes, most_bytes, returned_to, unknown_
       if entry then new = new + 1 end
       left = left - size_of(entry and entry[2] or {})
     end
+    -- `at` is still set if the count has stopped at `most_bytes`.
     if at and lag and lag >= new and lag < length then
       new, is_estimate = lag, 1
     elseif at then

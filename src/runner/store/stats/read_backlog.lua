@@ -18,13 +18,18 @@ local group, deletes, most_bytes, returned_to, unknown_prefix = ARGV[1], ARGV[2]
 local counts = backlog(stream, group, deletes, most_bytes, returned_to, unknown_prefix)
 if not counts then return {0, 0} end
 local now = server_millis()
+
+-- The ms since an entry was added, from its id. Without an entry it returns false, since nil would cut the reply short.
 local function age(entry)
   if not entry then return false end
   return math.max(now - string.match(entry[1], '^%d+'), 0)
 end
+
+-- The first XPENDING row, if any: id, consumer, idle ms and deliveries. The optional argument restricts it to one consumer.
 local function first_pending(...)
   return counts.pending > 0 and redis.call('XPENDING', stream, group, '-', '+', 1, ...)[1]
 end
+
 local returned, new = first_pending(returned_to), redis.call('XRANGE', stream, '(' .. counts.delivered, '+', 'COUNT', 1)[1]
 local waiting = returned or new
 local admitted, lane = read_exclusive_permit(new and value_of(new[2], 'permit') or '')

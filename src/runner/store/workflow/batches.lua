@@ -1,7 +1,9 @@
--- A batch is counted in the queue of its final task. `members` is the number that its dispatcher has added, and is set
--- by sealing. `added` counts their follow-ups.
+-- A *batch* counts how its tasks, the *members*, end, and then enqueues a *final task*. It is stored in that task's queue.
+-- *Sealing* closes it, and sets `members` to the number that its dispatcher has added. `added` counts their follow-up tasks.
 --
--- A cancellation *marks* the batch in every queue. A queue is *swept* once it has no member of that batch left.
+-- A cancellation *marks* the batch in every queue, so that workers drop its members. A queue is *swept* once it has none left.
+-- A batch `is_abandoned` if its final task must not run. It `is_uncounted` if the number of its members was unknown, or some
+-- never reported their end. Those may still turn up, so such a batch keeps its marks when it finishes.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
 --#include "enqueue.lua"
@@ -22,6 +24,7 @@ local function open_batches(queue, records, outbox)
 
   -- Whether every queue has reported that it has no member of a cancelled batch left.
   local function is_fully_swept(batch)
+    -- `swept` is the set of the queues that have reported since the cancellation. `marked` lists the other queues that have to.
     if not batch.swept then return false end
     for _, other in ipairs(batch.marked or {}) do
       if not batch.swept[other] then return false end
@@ -31,6 +34,7 @@ local function open_batches(queue, records, outbox)
 
   -- Stores an unfinished batch, and keeps it and its final task for this many ms.
   local function keep(id, batch, lasts)
+    -- Without a value, `put` only renews the record's expiry.
     records.put('final:' .. id, lasts)
     records.put('batch:' .. id, lasts, cjson.encode(batch))
   end
@@ -40,24 +44,26 @@ local function open_batches(queue, records, outbox)
     local packed = records.get('final:' .. id)
     if not packed then return end
 
-    -- The task gets the batch as one more field. That goes before the last value, which is the task's lanes.
+    -- The task is a list of field names and values, and then its limits. The batch becomes one more field, before the limits.
     local task = cmsgpack.unpack(packed)
     table.insert(task, #task, 'finished_batch')
     table.insert(task, #task, cjson.encode(batch))
     batch.final_task_id = enqueue(queue, task)
+    -- A task with limits is only in memory so far. It must be stored before the batch is stored as finished.
     save_enqueued(queue)
   end
 
   -- Finishes a batch whose tasks have all ended: enqueues its final task, removes its marks, and wakes those who wait for it.
   local function finish(id, batch)
     local marked_queues = batch.marked or {}
+    -- Only an unfinished batch needs these three, so they stay out of the JSON.
     batch.received = nil
     batch.swept = nil
     batch.marked = nil
     batch.is_finished = true
     if not batch.is_abandoned then enqueue_final_task(id, batch) end
 
-    -- Without a count of its members, more of them may still be waiting, so the marks have to stay.
+    -- An uncounted batch may still have waiting members, so its marks have to stay.
     if batch.is_cancelled and not batch.is_uncounted then
       batches.unmark(id)
       for _, other in ipairs(marked_queues) do outbox.send_unmark(other, id) end
@@ -85,12 +91,12 @@ local function open_batches(queue, records, outbox)
   end
 
   -- Adds to a batch's counts, and notes that `swept_queue` is swept, if one is given. Returns whether this queue has the batch.
-  -- Counts from another queue come with their `source` and their message's `number`.
+  -- Counts from another queue come with that queue as `source`, and their message's `number`, which rises with each message.
   function batches.count(id, counts, swept_queue, source, number)
     local batch = batches.load(id)
     if not batch then return false end
     if batch.is_finished then
-      -- The script that finished it may have failed before its commit removed the mark.
+      -- The script that finished it may have failed before it removed the mark. An uncounted batch keeps its mark on purpose.
       if batch.is_cancelled and not batch.is_uncounted then batches.unmark(id) end
       return true
     end
@@ -110,13 +116,15 @@ local function open_batches(queue, records, outbox)
   end
 
   -- Lists a batch among this queue's cancelled tasks, where workers look before they start its members.
+  -- Also announces the cancellation on `channel`.
   function batches.mark_cancelled(id, channel)
     redis.call('ZADD', queue.cancelled, digits(records.now()), id)
     redis.pcall('PEXPIRE', queue.cancelled, CANCELLATION_LASTS)
     redis.pcall('PUBLISH', channel, id)
   end
 
-  -- Undoes `mark_cancelled`. It takes effect only in `commit`, since a migrating slot refuses the set once it is empty.
+  -- Notes that `commit` has to remove a batch from this queue's cancelled tasks. Removing it now could empty that set, and a
+  -- migrating cluster slot would then refuse the script's later commands on it.
   function batches.unmark(id) table.insert(unmarked, id) end
 
   -- Removes the unmarked batches from this queue's cancelled tasks.

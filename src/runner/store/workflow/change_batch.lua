@@ -1,4 +1,6 @@
 -- Opens, seals, cancels, abandons or retires a batch. Each is safe to repeat.
+-- A *batch* is a set of tasks, its *members*, with a final task that runs after them. *Sealing* closes it to new members.
+-- *Retiring* cancels it and drops its final task. *Abandoning* seals and retires it, unless it is sealed already.
 -- KEYS: those of `queue`.
 -- ARGV: those of `queue`; then the action; the batch's id; its final task to open it, or its number of members to seal or
 -- abandon it (empty if unknown); the channel for cancellations; the group's other queues.
@@ -28,8 +30,9 @@ end
 local function seal_batch(batch, members)
   batch.is_abandoned = action == 'abandon' or nil
   batch.members = tonumber(members) or 0
-  -- Members may have been added since the queues reported that they had none left.
+  -- After a cancellation, `swept` has the queues that reported having no member left. Members may have been added since.
   batch.swept = nil
+  -- Without their number, the counts cannot prove that all members have ended.
   batch.is_uncounted = members == '' or nil
 end
 

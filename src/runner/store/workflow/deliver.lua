@@ -1,4 +1,6 @@
--- Applies messages from a queue's outbox, except those that it has applied before.
+-- Applies messages from the outbox of a queue, the *source*, to this queue. Their numbers rise, so it can skip those that it has
+-- applied before. outbox.lua has the kinds of message. A task is a list of its field names and values, and then its *lanes*: a
+-- text that names its limits. A task's *tag* is a header that names its batch, if it has one.
 -- KEYS: those of `queue`; then with 'take', both keys of each unique task's lock.
 -- ARGV: those of `queue`; then that queue; the channel for cancellations; 'take' if the script has to take the locks, or for a
 -- single unique task the key of the lock that it has taken, or 'duplicate'; the batches that are cancelled in that queue; the
@@ -45,17 +47,19 @@ local function is_cancelled(task)
   local tag = tag_of(task)
   if endings.cancelled_batch(tag) then return true end
 
-  -- This queue may have been unknown when the batch was cancelled.
+  -- A cancellation reaches only the queues that were known at the time, so the source's list of batch ids counts too.
   if cancelled_at_source == '' then return false end
   local batch = batch_of(tag)
   return batch and string.find(cancelled_at_source, batch, 1, true)
 end
 
--- Takes a lock under one of its two keys. Returns that key, or 'duplicate' if another task holds the lock.
+-- Takes a unique task's lock under `shared_key`, or under `scoped_key` if a task with another name or queue holds the shared
+-- one. Returns the key, or 'duplicate' if another task holds the lock.
 local function take_lock(lock, shared_key, scoped_key)
   local key, is_already_ours = choose_lock(shared_key, scoped_key, lock.value)
   if not key then return 'duplicate' end
 
+  -- An earlier call may have set the lock and then failed. In that case this renews it.
   local condition = is_already_ours and 'XX' or 'NX'
   local is_taken = redis.call('SET', key, lock.value, condition, 'PX', lock.lasts)
   if not is_taken then return 'duplicate' end
@@ -74,13 +78,15 @@ local function take_locks()
       if is_new and not is_cancelled(message.task) then
         outcomes[i] = take_lock(lock, lock_keys[key_at], lock_keys[key_at + 1])
       end
+      -- `lock_keys` has two keys for each unique task, even for one that is skipped.
       key_at = key_at + 2
     end
   end
   return outcomes
 end
 
--- Ends a task without enqueuing it. The lock that has made it a duplicate has another value, and so stays.
+-- Ends a duplicate or cancelled task without enqueuing it. It counts as cancelled. A lock is released only if it has this
+-- task's value, so a duplicate does not release the other task's lock.
 local function drop_task(task)
   -- Only a task that was delayed has an id already.
   local id = id_in_retry_field(value_of(task, 'retry'))
@@ -92,6 +98,7 @@ local function enqueue_sent(task, sent_at)
   local lanes = task[#task]
   local id
   -- The newest of a key's coalescing tasks wins, so the id has to tell when this one was sent, and not when it arrived.
+  -- `records.micros` is the current time. Any other task gets its id from `enqueue`.
   if coalescing_rule(lanes) and sent_at < workflow.records.micros then
     id = string.format('%s%d', id_at(sent_at, queue.seed))
   end
@@ -117,11 +124,13 @@ local function deliver_task(message, sent_at, lock_outcome)
   if is_cancelled(task) then drop_task(task) else enqueue_sent(task, sent_at) end
 end
 
--- Applies a new message of any kind. Its number is also the time at which it was sent.
+-- Applies a new message of any kind. Its number is also the time at which it was sent, in Unix µs.
+-- `lock_outcome` is the key of the lock that a task has taken, 'duplicate', or empty if there is no lock.
 local function apply_message(message, number, lock_outcome)
   if message.kind == 'task' then
     deliver_task(message, number, lock_outcome)
   elseif message.kind == 'count' then
+    -- `is_swept` says that the source has no task of this cancelled batch left.
     local swept_queue = message.is_swept and source
     workflow.batches.count(message.batch, message.counts, swept_queue, source, number)
   elseif message.kind == 'mark' then
@@ -148,7 +157,7 @@ for i, packed in ipairs(messages) do
 end
 endings.commit()
 
--- Also after a mere repeat, so that it lasts for as long as the source keeps trying.
+-- The record's expiry is renewed even if no message was new, so that it lasts for as long as the source keeps trying.
 workflow.records.put(receipt, 7 * DAY, last_applied)
 workflow.records.commit()
 if locking == 'take' then return duplicates end

@@ -1,3 +1,6 @@
+-- The effects of a task's end on results and batches. A *batch* counts how its tasks end, and is stored in one queue. Other
+-- queues send it their counts through their *outbox*. A *follow-up* is a task that another one dispatches when it succeeds. A
+-- task's *tag* is `<ms to keep its result> <batch id>`, where the batch is optional. *Records* are named values that expire.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
@@ -37,15 +40,16 @@ local function open_workflow(queue)
   -- `queue.results`, once it is decoded: for how many ms to keep a result, by the task's name.
   local lifetimes_by_name
 
-  -- Fails now if enqueuing a follow-up would. It can have limits, so their keys are checked if any exists.
+  -- Fails now, before any write, if enqueuing a follow-up would. It can have limits, so their keys are checked if any exists.
   local function check_enqueue()
     local has_limits = queue.opened_limits
       or redis.call('EXISTS', queue.limits, queue.lanes, queue.tasks, queue.held, queue.timers, queue.checks) > 0
     if has_limits then
-      -- This opens them, which the check needs.
+      -- This sets `queue.opened_limits`, which `check_limits` needs.
       limits_of(queue)
       check_limits(queue)
     else
+      -- This tests the permission for XADD. It uses a key that is not a stream, so that nothing is added.
       check_append(queue.ended_locks)
     end
   end
@@ -76,7 +80,8 @@ local function open_workflow(queue)
     return workflow.counts[batch]
   end
 
-  -- Returns what a task's tag says: for how many ms to keep its result (0 if it does not say), and `counts_of` its batch, if any.
+  -- Returns for how many ms a tag says to keep the result, or 0. If the tag names a batch, it also returns the counts that the
+  -- commit will add to that batch, for the caller to increase.
   function workflow.parse(tag)
     -- Tasks that end together mostly have the same tag.
     local parsed = parsed_tags[tag]
@@ -90,6 +95,7 @@ local function open_workflow(queue)
   end
 
   -- Notes a task's result, to keep for `lasts` ms. If that is 0, the queue's options for the task's name decide.
+  -- The result is the outcome and `task.detail`, the task's value or error. It is kept for at most a year.
   local function note_result(task, outcome, lasts)
     if lasts == 0 and task.name and queue.results ~= '' then
       lifetimes_by_name = lifetimes_by_name or cjson.decode(queue.results)
@@ -104,10 +110,11 @@ local function open_workflow(queue)
   end
 
   -- Notes that a task has ended: counts it in its batch, and keeps its result. `endings.add` describes `task`.
-  -- If the queue `has_records`, those of the task's run are deleted.
+  -- `has_records` says that the queue has any records. The commit then deletes those of the task's progress and crashes.
   function workflow.ended(task, has_records)
     if has_records and task.id then push_pair(workflow.runs, 'run:' .. task.id, 'crashes:' .. task.id) end
     local tag = task.tag or ''
+    -- Only the tag can name a batch, and only the tag or the task's name can ask for a result.
     if tag == '' and not task.name then return end
 
     local outcome = task.outcome or 'cancelled'
@@ -133,9 +140,10 @@ local function open_workflow(queue)
   end
 
   -- Adds the counts to the batches of this queue, and sends the others through the outbox.
-  -- `reserved_numbers` has the numbers for those messages by batch, or is nil.
+  -- `reserved_numbers` is nil, or has an outbox number for each such batch, which puts its counts ahead of the follow-ups.
   local function write_counts(reserved_numbers)
     for id, counts in pairs(workflow.counts) do
+      -- This queue is *swept* if it has no task of a cancelled batch left.
       local is_swept = swept_batches[id]
       local swept_queue = is_swept and batches.OWN_QUEUE
       local is_in_this_queue = batches.count(id, counts, swept_queue)
@@ -155,6 +163,7 @@ local function open_workflow(queue)
       reserved_numbers = follow_ups.send()
     end
     if next(workflow.counts) then
+      -- Follow-ups with limits are only in memory so far.
       save_enqueued(queue)
       write_counts(reserved_numbers)
     end

@@ -1,10 +1,12 @@
+-- Enqueues the tasks that a workflow adds: a task's follow-ups, and a batch's final task.
 --#include "../includes/append.lua"
 --#include "../includes/lists.lua"
 --#include "../limits/opened.lua"
 --#include "../limits/task_record.lua"
 
--- Adds a follow-up or a final task to this queue, and returns its id. `task` is a list of its fields and values, and then its
--- lane list, which is empty unless it has limits. `coalescing` is needed if it may coalesce. A task with limits can bring its `id`.
+-- Adds a task to this queue, and returns its id. `task` is a list of its fields and values, and then its lane list: a text that
+-- names its limits, or is empty. A task with limits goes to those instead of the stream, and keeps `id` if one is given.
+-- `coalescing`, from `open_coalescing`, is needed if the task may replace another with the same key.
 local function enqueue(queue, task, coalescing, id)
   local lane_list = table.remove(task)
   local fields = task
@@ -19,8 +21,9 @@ local function enqueue(queue, task, coalescing, id)
   return id
 end
 
--- A new task with limits is only in memory until they commit, but a batch must not count on one that can still be lost. So
--- this stores each as a stray with a check. The commit replaces both. If it fails, limits/repair.lua finds the task.
+-- Stores a provisional record for each task that `enqueue` has passed to the limits. They keep it only in memory until they
+-- commit, but a batch must not count a task that can still be lost. Each task also gets a *check*: a time in `queue.checks` at
+-- which limits/repair.lua moves it to the stream if this script has failed. The limits' commit replaces record and check.
 -- Committing the limits here instead would delete a cancelled or replaced member before its batch has counted it.
 local function save_enqueued(queue)
   local limits = queue.opened_limits
@@ -31,7 +34,7 @@ local function save_enqueued(queue)
     if task then
       push_pair(records, id, encode_new_held_back(task.fields, unpack(task.lanes)))
       push_pair(checks, limits.first_check, id)
-      -- The commit removes this check, unless it admits the task.
+      -- `false` tells the commit to remove this check. It sets a new one if it lets the task into the stream.
       limits.checks[id] = false
     end
   end

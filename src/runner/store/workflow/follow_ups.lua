@@ -1,7 +1,9 @@
--- A follow-up is a list in one of three forms, where `task` is what `enqueue` takes:
+-- A *follow-up* is a task that another one dispatches when it succeeds. It is a list in one of three forms:
 --   [task]                           'direct': it enters this queue at once
 --   [task, queue, lock]              'outbox': it has to go through the outbox
 --   [delay, before_time, after_time] 'delayed': its delay in µs as text, and the two parts that `add_delayed` takes
+-- `task` is a list of field names and values, and then its *lanes*: a text that names its limits. The *outbox* has numbered
+-- messages that are delivered later, in order. A *coalescing* task can replace an older one with the same key.
 -- A *part* is a list of follow-ups, which may still be packed as MessagePack.
 --#include "../coalesce/rules.lua"
 --#include "../delayed/add.lua"
@@ -36,7 +38,8 @@ local function open_follow_ups(queue, endings)
     return 'direct'
   end
 
-  -- Opens the coalescing if a task's lanes, or a packed part, may need it. Its checks have to come before the first write.
+  -- Sets up `coalescing` if `text`, a task's lanes or a packed part, may have a coalescing task. It is done this early because
+  -- it checks permissions, which must fail before the first write. `true` asks for those checks.
   local function prepare_coalescing(text)
     if not coalescing and may_coalesce(text) then coalescing = open_coalescing(queue, endings, true) end
   end
@@ -75,8 +78,8 @@ local function open_follow_ups(queue, endings)
         visit(follow_up, time, tag)
       end
 
-      -- Only one packed part is unpacked at a time. Redis 6.2 hashes just a sample of a long string, and so compares each new
-      -- one with all similar ones that it has.
+      -- Frees this part's strings before the next part is unpacked, which requires the limits to write the tasks that they hold.
+      -- Many similar long strings make Redis 6.2 slow: it hashes only a sample of each, and so has to compare them all.
       if is_packed then
         flush_limits(queue)
         collectgarbage()
@@ -94,8 +97,9 @@ local function open_follow_ups(queue, endings)
 
   -- Writes the direct and the delayed follow-ups, and notes whether any is left for `send`.
   function self.enqueue()
+    -- A coalescing task's id tells its age, so the new ids start at the time of the dispatch.
     if coalescing then begin_ids(queue, began_at) end
-    -- The times become the numbers in the outbox, and each batch's counts may need a number before them.
+    -- A follow-up's time is also its number in the outbox. This leaves one earlier number free for each batch's counts.
     for _ in pairs(workflow.counts) do began_at = began_at + 1 end
 
     local has_delayed = false

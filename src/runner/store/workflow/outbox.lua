@@ -18,7 +18,8 @@ local function open_outbox(queue, records)
   local outbox = {}
   local last_number
 
-  -- Takes the next message's number, and returns it as text. It is at least `time`, in Unix µs, if that is given.
+  -- Takes the next message's number, and returns it as text. Numbers are times in Unix µs, raised where needed to keep them
+  -- rising. The optional `time` is a lower bound.
   function outbox.next_number(time)
     if not last_number then
       -- This sets `records.micros`. The clock keeps the numbers rising after a failover has lost the last one.
@@ -45,7 +46,7 @@ local function open_outbox(queue, records)
   end
 
   -- Sends counts to a batch in another queue. `is_swept` says that this queue has none of its members left.
-  -- `number` is one that the caller has taken earlier, or nil.
+  -- `number` is from an earlier `next_number`, so that the counts arrive before the messages numbered since. It may be nil.
   function outbox.send_counts(batch, counts, is_swept, number)
     add({kind = 'count', number = number, target = batch, body = counts, batch = batch, extra = is_swept})
   end

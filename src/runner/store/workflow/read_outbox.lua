@@ -1,4 +1,5 @@
--- Deletes the messages that were delivered, and reads the next ones: at most 500, or about 1 MiB.
+-- Deletes the delivered messages from an outbox, and reads the next ones: at most 500, or about 1 MiB.
+-- An outbox is a sorted set of messages for other queues, scored by their numbers.
 -- KEYS: records, expiries, outbox.
 -- ARGV: who forwards them, the number after which to read, the numbers of those delivered.
 -- Returns for each its number, kind, target, lock, batch and the whole message; none while somebody else forwards.
@@ -14,12 +15,14 @@ local FORWARDER_LASTS_MS = 3000
 
 -- Returns the first message in a range of numbers, or nil. Messages are read one by one, since a whole range could be too large.
 local function first_message(from, to)
+  -- A migrating cluster slot refuses the outbox once this script has emptied it. `call_or` then returns the empty list.
   return call_or({}, 'ZRANGE', outbox, from, to, 'BYSCORE', 'LIMIT', '0', '1')[1]
 end
 
 -- Deletes the message with this number, if it is still there.
 local function delete_message(number)
   local packed = first_message(number, number)
+  -- No message is empty, so '' removes nothing. `call_or` ignores a migrating slot's refusal of an emptied outbox.
   call_or(0, 'ZREM', outbox, packed or '')
 end
 
