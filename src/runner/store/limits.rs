@@ -30,7 +30,7 @@
 //! # Stored forms
 //!
 //! Each has one file that describes, packs and parses it: `limit_record.lua`, `lane_record.lua`, `task_record.lua`,
-//! `lane_name.lua`, `lane_list.lua` and `scores.lua`.
+//! `lane_name.lua`, `lane_list.lua` and `scores.lua`. A limit's record is JSON, so other scripts can use its values by name.
 //!
 //! A rate's records are deleted once its burst has refilled. A coalescing key's stay until an instance finds that the entries
 //! from before its last run have ended, and that no keyless task needs them; see `coalesce.rs`.

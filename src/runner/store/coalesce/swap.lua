@@ -68,7 +68,7 @@ local function swap_in_stream(queue, swap, fields, now, writes)
   lane.place = lane.place or swap.entry
   push_pair(writes.lanes, swap.name, encode_lane(lane, now))
   push_pair(writes.tasks, id, encode_new_admitted(swap.name))
-  table.insert(writes.deleted_tasks, old_id)
+  writes.replaced[#writes.replaced + 1] = old_id
   table.insert(writes.deleted_entries, swap.entry)
   return id
 end
@@ -85,14 +85,15 @@ local function swap_in_line(swap, id, fields, now, writes)
 
   push_pair(writes.lanes, swap.name, encode_lane(lane, now))
   push_pair(writes.tasks, id, encode_new_held_back(stored_fields(id, fields), swap.name))
-  table.insert(writes.deleted_tasks, old_id)
+  writes.replaced[#writes.replaced + 1] = old_id
 end
 
 -- Carries out a plan, and returns the tasks' ids. A task without a swap only gets an id, since a later one replaces it.
 -- Each of the `tasks` is a list whose first item is its fields.
 local function write_swaps(queue, tasks, plan)
-  local writes = {tasks = {}, lanes = {}, deleted_tasks = {}, deleted_entries = {}}
-  local ids = {}
+  -- These lists are empty. Each nil reserves room for the usual single swap, since growing a list is slow.
+  local writes = {tasks = {nil, nil}, lanes = {nil, nil}, replaced = {nil}, deleted_entries = {nil}}
+  local ids = {nil}
   begin_ids(queue, plan.now)
   for i = 1, #tasks do
     local swap, fields = plan.swaps[i], tasks[i][1]
@@ -109,7 +110,7 @@ local function write_swaps(queue, tasks, plan)
     end
   end
 
-  local replaced = writes.deleted_tasks
+  local replaced = writes.replaced
   redis.call('HSET', queue.tasks, unpack(writes.tasks))
   redis.call('HSET', queue.lanes, unpack(writes.lanes))
   redis.call('HDEL', queue.tasks, unpack(replaced))

@@ -30,7 +30,8 @@ end
 
 local function push_pair(list, first, second)
   local count = #list
-  list[count + 1], list[count + 2] = first, second
+  list[count + 1] = first
+  list[count + 2] = second
 end
 
 -- The values from one position to another, or to the end.

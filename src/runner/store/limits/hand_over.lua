@@ -3,56 +3,73 @@
 -- and lists the few cases in which they differ.
 --
 -- A *hand-over* is a table with the lane's `name`, its `limit` and the `tail` of its record; the `holder` that has ended; the
--- `successor` with its `fields`; and the `next_in_line` after that. Tasks are given by their ids.
+-- `successor` with its `fields`, which are stored apart if it `is_large`; and the `next_in_line` after that. Tasks are given by
+-- their ids.
 --
 -- A *lane* is one key of a limit, and tasks wait in its *line* for a permit. Its *holder* is the task that it admitted last,
 -- whose entry the lane's record names. The *rules* are the general path, in rules.lua.
 --#include "../includes/lists.lua"
 --#include "entries.lua"
 --#include "lane_list.lua"
+--#include "lane_name.lua"
 --#include "lane_record.lua"
 --#include "task_record.lua"
 
--- Returns a hand-over for the task that has ended, still without `fields` and `next_in_line`, or false if the task needs the
--- rules. `name` is its lane's name, and `stored` that lane's record, if it has one.
-local function plan_for_lane(limits, name, stored, ended_entry, ended_id)
-  if not stored then return false end
-  -- A lane that this script has loaded may have changed.
-  if limits.lanes[name] then return false end
-  local holders_entry, first, tail = split_lane(stored)
-  if holders_entry ~= ended_entry then return false end
+-- Returns for each ended task a hand-over, still without what its successor's record says, or false if its lane needs the rules.
+-- `names`, `entries` and `ids` are parallel lists, with the lane, the entry and the id of each task.
+local function find_candidates(limits, names, entries, ids)
+  -- The limit of the previous lane, which is usually that of the next one too.
+  local limit_name, limit, prefix_when_full
 
-  local limit = limits.limit_of(name)
-  if limit.coalescing then return false end
-  -- For a concurrency limit, `burst` is the number of permits. The end makes room for exactly one task only if exactly that
-  -- many are taken, which may not be so after the limit has changed.
-  if admitted_in_tail(tail) ~= limit.burst then return false end
-  return {name = name, limit = limit, tail = tail, holder = ended_id, successor = first}
+  local function load_limit(lane_name)
+    limit_name = limit_of_lane(lane_name)
+    limit = limits.limit(limit_name)
+    -- For a concurrency limit, `burst` is the number of permits.
+    prefix_when_full = tail_prefix(limit.burst)
+  end
+
+  -- Takes a lane's name and its stored record, if it has one.
+  local function candidate_for(name, stored, ended_entry, ended_id)
+    if not stored then return false end
+    -- A lane that this script has loaded may have changed.
+    if limits.lanes[name] then return false end
+    local holders_entry, first, tail = split_lane(stored)
+    if holders_entry ~= ended_entry then return false end
+
+    if not (limit and is_lane_of(name, limit_name)) then load_limit(name) end
+    if limit.coalescing then return false end
+    -- The end makes room for exactly one task only if the lane is exactly full, which it may not be after the limit has changed.
+    if string.find(tail, prefix_when_full, 1, true) ~= 1 then return false end
+    return {name = name, limit = limit, tail = tail, holder = ended_id, successor = first}
+  end
+
+  local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(names))
+  local candidates = {}
+  for i = 1, #names do candidates[i] = candidate_for(names[i], stored_lanes[i], entries[i], ids[i]) end
+  return candidates
 end
 
--- Returns the possible hand-overs, and appends the ids of the other ended tasks to `others`. It writes nothing to Redis.
--- `names`, `entries` and `ids` are parallel lists, with the lane, the entry and the id of each task that has ended.
-local function plan_hand_overs(limits, names, entries, ids, others)
-  local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(names))
-  local candidates, successors = {}, {}
-  for i = 1, #names do
-    local candidate = plan_for_lane(limits, names[i], stored_lanes[i], entries[i], ids[i])
-    candidates[i] = candidate
+-- Completes and returns the candidates whose successor needs no other permit, within the budget. It appends the `ids` of the other
+-- ended tasks to `others`, and writes nothing to Redis.
+local function plan_hand_overs(limits, candidates, ids, others)
+  local successors = {}
+  for i = 1, #ids do
     -- An empty id finds no record, as for a lane without a line.
-    successors[i] = candidate and candidate.successor or ''
+    successors[i] = candidates[i] and candidates[i].successor or ''
   end
 
   local stored_successors = redis.call('HMGET', limits.keys.tasks, unpack(successors))
   local plan = {}
   local bytes_left = BUDGET_BYTES
-  for i = 1, #names do
+  for i = 1, #ids do
     local fields, has_other_lanes, next_in_line = read_waiting_task(stored_successors[i])
     if fields and not has_other_lanes and bytes_left > 0 then
       local candidate = candidates[i]
       candidate.fields = fields
       candidate.next_in_line = next_in_line
       plan[#plan + 1] = candidate
-      if is_stored_apart(fields) then bytes_left = bytes_left - size_of_fields(fields) end
+      candidate.is_large = is_stored_apart(fields)
+      if candidate.is_large then bytes_left = bytes_left - size_of_fields(fields) end
     else
       others[#others + 1] = ids[i]
     end
@@ -68,7 +85,7 @@ local function write_hand_overs(limits, plan)
     local step = plan[i]
     local limit, fields = step.limit, step.fields
     local entry = limits.entry_id()
-    if is_stored_apart(fields) then
+    if step.is_large then
       fields = load_fields(queue.tasks, step.successor, fields)
       deleted[#deleted + 1] = apart_name(step.successor)
     end
@@ -91,6 +108,7 @@ end
 -- Takes three lists, with the lane, the entry and the id of each task that has ended. It passes on the permits that it can, and
 -- appends the other tasks' ids to `others`, for the rules.
 local function hand_over(limits, names, entries, ids, others)
-  local plan = plan_hand_overs(limits, names, entries, ids, others)
+  local candidates = find_candidates(limits, names, entries, ids)
+  local plan = plan_hand_overs(limits, candidates, ids, others)
   write_hand_overs(limits, plan)
 end

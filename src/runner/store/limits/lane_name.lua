@@ -20,8 +20,9 @@ local function limit_of_lane(name)
 end
 
 local function position_of_lane(name)
+  local ASCII_ZERO = 48
   local tab = string.find(name, '\t', 1, true)
-  return string.byte(name, tab + 1) - string.byte('0')
+  return string.byte(name, tab + 1) - ASCII_ZERO
 end
 
 -- Whether a lane belongs to this limit. It is quicker than `limit_of_lane`.

@@ -53,7 +53,8 @@ local function decode_coalescing(lane, text)
   end
 end
 
--- Returns a lane as it is `now`, with false for each missing id. Without a stored record, the lane is empty.
+-- Returns a lane as it is `now`, with false for a missing `entry`, `latest`, `first` or `last`.
+-- Without a stored record, the lane is empty.
 local function decode_lane(stored, limit, now)
   local EMPTY_LANE = '   0 '
   local entry, first, latest, admitted, last, timer, spent, saved_at, coalescing =
@@ -123,7 +124,7 @@ local function place_in_lane(stored) return string.match(stored, '^' .. string.r
 -- The next three functions let hand_over.lua change the front of a record without a pattern, which takes much longer.
 -- The *tail* of a record is the part from `admitted` on.
 
--- Returns a stored lane's `entry`, its `first` and its tail.
+-- Returns a stored lane's `entry`, its `first` and its tail. Nil if the record is damaged.
 local function split_lane(stored)
   local find, sub = string.find, string.sub
   local after_entry = find(stored, ' ', 1, true)
@@ -133,7 +134,8 @@ local function split_lane(stored)
   return sub(stored, 1, after_entry - 1), sub(stored, after_entry + 1, after_first - 1), sub(stored, after_latest + 1)
 end
 
-local function admitted_in_tail(tail) return tonumber(string.match(tail, '^%d+')) end
+-- The text with which the tail starts if this many permits are taken.
+local function tail_prefix(admitted) return admitted .. ' ' end
 
 -- The record with these first three values, and a tail from `split_lane`.
 local function join_lane(entry, first, latest, tail) return entry .. ' ' .. (first or '') .. ' ' .. latest .. ' ' .. tail end

@@ -33,7 +33,8 @@ local function open_limits(queue)
   limits.next_timer = timers.time_to_next
   limits.commit = open_commit(limits, timers, writer)
 
-  -- Fails now if the commit would, because of a missing permission or a key of another type.
+  -- Tries the commit's commands, so that a missing permission fails the script before it changes anything. `check_limits` in
+  -- opened.lua also tries XADD and the reads.
   function limits.check_access()
     if is_access_checked then return end
     check_access(queue.tasks, 'HDEL', 'HSET')

@@ -29,7 +29,7 @@ local function open_removals(queue)
     acknowledged[#acknowledged + 1] = entry
     if deletes then deleted[#deleted + 1] = entry end
 
-    -- A task's first entry has the task's own id, and is not indexed.
+    -- An entry that has its task's own id is not indexed.
     if task_id ~= entry and not is_missing[queue.index] then
       remove_member(queue.index, index_member(task_id, entry))
     end
