@@ -1,11 +1,7 @@
 //! The entries of a group's standbys in its term key. No I/O.
 //!
-//! An acquire that does not win writes the caller's entry to one of the fields `standby:0` to `standby:31`, as
-//! `SEEN LIFETIME ID` with times in milliseconds. A newline and the metadata follow if there is any. The slots are fixed,
-//! so the storage is bounded and `HMGET` can read all of it.
-//!
-//! A rank other than the default is in `standby:N:rank`, as `RANK SEEN ID`. It counts only beside the entry with that time and
-//! id, because older releases reuse a slot without touching its rank.
+//! An acquire that does not win writes the caller's entry to a slot; `redis/scripts/includes/slots.lua` has the layout. The slots
+//! are fixed, so the storage is bounded and `HMGET` can read all of it.
 //!
 //! A follower's next attempt comes after its `wait` or at the lease's end, whichever is first. An entry lasts that long
 //! plus the follower's ttl, which covers its jitter and its call limit.

@@ -25,7 +25,7 @@ local function streak_last(text)
   return last and tonumber(last)
 end
 
--- Returns LASTED, which ends the line before the errors, or 0 if the streak is damaged.
+-- Returns LASTED, which ends the line before the errors, or 0 if no line ends in a number.
 local function streak_lasted(text)
   return tonumber(text:match('(%d+)\n') or 0)
 end
