@@ -2,9 +2,13 @@
 -- line, its *successor*. Only the lane's record is rewritten. The test `tasks::shortcuts` compares the result with the rules',
 -- and lists the few cases in which they differ.
 --
--- A *hand-over* is a table with the lane's `name`, its `limit` and the `tail` of its record; the `holder` that has ended; the
--- `successor` with its `fields`, which are stored apart if it `is_large`; and the `next_in_line` after that. Tasks are given by
--- their ids.
+-- The *plan* has these lists, with one position for each task that has ended. A table for each task would take too long.
+--   ids, entries, lanes    the ended task's id, its entry's id and its lane's name
+--   limits, tails          that lane's limit, and the tail of its record
+--   successors             the successor's id, or '' if the lane needs the rules
+--   fields                 the successor's fields as its record has them, or nil if there is no hand-over
+--   is_large               whether those fields are stored apart
+--   next_in_line           the id of the task behind the successor, if any
 --
 -- A *lane* is one key of a limit, and tasks wait in its *line* for a permit. Its *holder* is the task that it admitted last,
 -- whose entry the lane's record names. The *rules* are the general path, in rules.lua.
@@ -15,9 +19,8 @@
 --#include "lane_record.lua"
 --#include "task_record.lua"
 
--- Returns for each ended task a hand-over, still without what its successor's record says, or false if its lane needs the rules.
--- `names`, `entries` and `ids` are parallel lists, with the lane, the entry and the id of each task.
-local function find_candidates(limits, names, entries, ids)
+-- Reads the lanes, and fills in the plan's `successors`, `limits` and `tails`.
+local function plan_lanes(limits, plan)
   -- The limit of the previous lane, which is usually that of the next one too.
   local limit_name, limit, prefix_when_full
 
@@ -28,87 +31,89 @@ local function find_candidates(limits, names, entries, ids)
     prefix_when_full = tail_prefix(limit.burst)
   end
 
-  -- Takes a lane's name and its stored record, if it has one.
-  local function candidate_for(name, stored, ended_entry, ended_id)
-    if not stored then return false end
+  -- Returns the first task in a lane's line and the tail of its `stored` record, or nil if the lane needs the rules.
+  local function find_successor(name, stored, ended_entry)
+    if not stored then return nil end
     -- A lane that this script has loaded may have changed.
-    if limits.lanes[name] then return false end
+    if limits.lanes[name] then return nil end
     local holders_entry, first, tail = split_lane(stored)
-    if holders_entry ~= ended_entry then return false end
+    if holders_entry ~= ended_entry then return nil end
 
     if not (limit and is_lane_of(name, limit_name)) then load_limit(name) end
-    if limit.coalescing then return false end
+    if limit.coalescing then return nil end
     -- The end makes room for exactly one task only if the lane is exactly full, which it may not be after the limit has changed.
-    if string.find(tail, prefix_when_full, 1, true) ~= 1 then return false end
-    return {name = name, limit = limit, tail = tail, holder = ended_id, successor = first}
+    if string.find(tail, prefix_when_full, 1, true) ~= 1 then return nil end
+    return first, tail
   end
 
-  local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(names))
-  local candidates = {}
-  for i = 1, #names do candidates[i] = candidate_for(names[i], stored_lanes[i], entries[i], ids[i]) end
-  return candidates
+  local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(plan.lanes))
+  for i = 1, #plan.lanes do
+    local successor, tail = find_successor(plan.lanes[i], stored_lanes[i], plan.entries[i])
+    plan.successors[i] = successor or ''
+    plan.tails[i] = tail
+    plan.limits[i] = limit
+  end
 end
 
--- Completes and returns the candidates whose successor needs no other permit, within the budget. It appends the `ids` of the other
--- ended tasks to `others`, and writes nothing to Redis.
-local function plan_hand_overs(limits, candidates, ids, others)
-  local successors = {}
-  for i = 1, #ids do
-    -- An empty id finds no record, as for a lane without a line.
-    successors[i] = candidates[i] and candidates[i].successor or ''
-  end
-
-  local stored_successors = redis.call('HMGET', limits.keys.tasks, unpack(successors))
-  local plan = {}
+-- Reads the successors, and fills in the plan's `fields` and `next_in_line`. One that needs further permits is left to the rules,
+-- and so are those beyond the budget.
+local function plan_successors(limits, plan)
+  -- An empty id finds no record.
+  local records = redis.call('HMGET', limits.keys.tasks, unpack(plan.successors))
   local bytes_left = BUDGET_BYTES
-  for i = 1, #ids do
-    local fields, has_other_lanes, next_in_line = read_waiting_task(stored_successors[i])
+  for i = 1, #records do
+    local fields, has_other_lanes, next_in_line = read_waiting_task(records[i])
     if fields and not has_other_lanes and bytes_left > 0 then
-      local candidate = candidates[i]
-      candidate.fields = fields
-      candidate.next_in_line = next_in_line
-      plan[#plan + 1] = candidate
-      candidate.is_large = is_stored_apart(fields)
-      if candidate.is_large then bytes_left = bytes_left - size_of_fields(fields) end
-    else
-      others[#others + 1] = ids[i]
+      plan.fields[i] = fields
+      plan.next_in_line[i] = next_in_line
+      if is_stored_apart(fields) then
+        plan.is_large[i] = true
+        bytes_left = bytes_left - size_of_fields(fields)
+      end
     end
   end
-  return plan
 end
 
--- Appends each successor to the stream, makes it its lane's holder, and deletes the former holder's record.
-local function write_hand_overs(limits, plan)
+-- Appends each successor to the stream, makes it its lane's holder, and deletes the former holder's record. It appends the ids of
+-- the ended tasks without a hand-over to `others`.
+local function write_hand_overs(limits, plan, others)
   local queue = limits.keys
   local lanes, deleted = {}, {}
-  for i = 1, #plan do
-    local step = plan[i]
-    local limit, fields = step.limit, step.fields
-    local entry = limits.entry_id()
-    if step.is_large then
-      fields = load_fields(queue.tasks, step.successor, fields)
-      deleted[#deleted + 1] = apart_name(step.successor)
+  for i = 1, #plan.ids do
+    local fields = plan.fields[i]
+    if fields then
+      local name, limit = plan.lanes[i], plan.limits[i]
+      local successor, next_in_line = plan.successors[i], plan.next_in_line[i]
+      local entry = limits.entry_id()
+      if plan.is_large[i] then
+        fields = load_fields(queue.tasks, successor, fields)
+        deleted[#deleted + 1] = apart_name(successor)
+      end
+      append_admitted(queue, entry, successor, fields, pack_single_permit(entry, limit.numbers, name))
+      push_pair(lanes, name, join_lane(entry, next_in_line, successor, plan.tails[i]))
+      deleted[#deleted + 1] = plan.ids[i]
+
+      -- The limits' commit saves these. False takes the lane out of `limit-held`, which lists the lanes that have a line.
+      if not next_in_line then limits.held[name] = false end
+      limit.waiting = limit.waiting - 1
+      limit.users = limit.users - 1
+    else
+      others[#others + 1] = plan.ids[i]
     end
-    append_admitted(queue, entry, step.successor, fields, pack_single_permit(entry, limit.numbers, step.name))
-
-    push_pair(lanes, step.name, join_lane(entry, step.next_in_line, step.successor, step.tail))
-    deleted[#deleted + 1] = step.holder
-
-    -- `limits.commit` saves these changes. False takes the lane off the set of lanes that have a line.
-    if not step.next_in_line then limits.held[step.name] = false end
-    limit.waiting = limit.waiting - 1
-    -- `users` counts the records that need the limit, and the former holder's is deleted.
-    limit.users = limit.users - 1
   end
   call_in_parts('HSET', queue.lanes, lanes)
   call_in_parts('HDEL', queue.tasks, deleted)
-  limits.has_changed = #plan > 0
+  limits.has_changed = #lanes > 0
 end
 
 -- Takes three lists, with the lane, the entry and the id of each task that has ended. It passes on the permits that it can, and
 -- appends the other tasks' ids to `others`, for the rules.
-local function hand_over(limits, names, entries, ids, others)
-  local candidates = find_candidates(limits, names, entries, ids)
-  local plan = plan_hand_overs(limits, candidates, ids, others)
-  write_hand_overs(limits, plan)
+local function hand_over(limits, lanes, entries, ids, others)
+  local plan = {
+    ids = ids, entries = entries, lanes = lanes,
+    limits = {}, tails = {}, successors = {}, fields = {}, is_large = {}, next_in_line = {},
+  }
+  plan_lanes(limits, plan)
+  plan_successors(limits, plan)
+  write_hand_overs(limits, plan, others)
 end
