@@ -17,7 +17,8 @@
 --#include "../limits/task_record.lua"
 --#include "../workflow/tags.lua"
 
--- Whether the task with these fields has never run, and has no lock, batch or result.
+-- Whether a swap can simply drop this task: it has never run, and has no lock to release, batch to count or result to store.
+-- `fields` is a list of names and values, or only the message for a new task without other fields.
 local function ends_without_effects(id, fields)
   if is_message_only(fields) then return is_plain_message(fields) end
   local message = fields[2]

@@ -32,7 +32,7 @@ local function open_declarations(records)
     return longest < other_longest
   end
 
-  -- Whether the declaration would let tasks start sooner than the limit does.
+  -- Whether the declaration would let tasks start sooner than the limit does. An `interval` is the time between two starts.
   local function is_looser(limit, declaration)
     if declaration.numbers ~= limit.numbers then
       local interval, burst = read_numbers(declaration.numbers)

@@ -33,7 +33,8 @@ local function fields_to_hold(queue, request)
   return fields
 end
 
--- Takes the entries of these requests out of the stream and its index. The limits must have saved their tasks.
+-- Acknowledges these requests' entries, deletes them unless the queue keeps entries, and removes them from the index.
+-- The limits must have saved their tasks.
 local function remove_entries(queue, requests)
   local entries, members = {}, {}
   for i, request in ipairs(requests) do

@@ -42,7 +42,7 @@ local function has_to_wait(lane_names)
   return false
 end
 
--- Gives a task to the limits if it has to wait. Returns whether it has done so.
+-- Creates a record for a task that has to wait. Returns true if so; the caller then removes its entry from the stream.
 local function hold_back(request)
   local lane_names = declare_lanes(request.lane_list)
   if not has_to_wait(lane_names) then return false end
@@ -56,6 +56,7 @@ local function hold_back(request)
   task.fields = fields
   -- The task gets a copy, since the list of names is shared.
   limits.permits.set_lanes(task, {unpack(lane_names)})
+  -- This puts it into the line of its first full lane. Should it pass them all, the commit appends it to the stream again.
   if limits.advance(task) then limits.admit(task) end
   -- It waits at its first lane. The next task probably belongs right behind it, so `find_place` looks there first.
   if task.passed == 0 then limits.lane(task.lanes[1]).just_joined = task end

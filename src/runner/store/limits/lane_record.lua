@@ -124,7 +124,7 @@ local function place_in_lane(stored) return string.match(stored, '^' .. string.r
 -- The next three functions let hand_over.lua change the front of a record without a pattern, which takes much longer.
 -- The *tail* of a record is the part from `admitted` on.
 
--- Returns a stored lane's `entry`, its `first` and its tail. Nil if the record is damaged.
+-- Returns a stored lane's `entry`, its `first` and its tail. Nil if the record has too few values.
 local function split_lane(stored)
   local find, sub = string.find, string.sub
   local after_entry = find(stored, ' ', 1, true)

@@ -12,13 +12,14 @@ local function has_earlier_entry(task, other) return is_before(task.first_entry,
 local function id_ahead(lane, task) return task.id ~= lane.first and task.before end
 
 -- Finds a task's place in dispatch order, and returns the ids of its future neighbours, ahead and behind. It searches from
--- both ends at once. If the place is out of reach, the task goes where the search from the back has stopped.
+-- both ends at once. After `REACH` steps it gives up, and the task goes where the search from the back has stopped.
 local function find_place(limits, lane, task)
   local REACH = 100
-  -- Coalescing has its own order.
+  -- A coalescing lane brings its own comparison.
   local is_older = lane.is_older or has_earlier_entry
 
-  -- Tasks that are held back together are usually neighbours, however many later ones another instance has added.
+  -- First try right behind `just_joined`, the task that this script last held back here. Tasks that were fetched together are
+  -- usually neighbours, and may be far from both ends.
   local previous = lane.just_joined
   if previous and previous.after then
     local following = limits.peek(previous.after)
@@ -60,8 +61,9 @@ local function connect(limits, lane, ahead_id, behind_id)
   end
 end
 
--- Adds a task to a line. If it has passed no lane yet, it is inserted in dispatch order. In a later lane it goes right behind
--- the task `ahead`, or by default to the back: in dispatch order, the key with the oldest backlog would always go first.
+-- Adds a task to a line. A task passes its lanes one after another. At its first, it joins in dispatch order. At a later one, it
+-- goes right behind `ahead` if that is given, or else to the back. Many keys share a later lane, so dispatch order there would
+-- always favour the key with the oldest backlog.
 local function join_line(limits, lane, task, ahead)
   local ahead_id, behind_id
   if task.passed == 0 then

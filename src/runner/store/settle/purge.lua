@@ -31,7 +31,9 @@ elseif state == 'limited' then
   if not used_limits(queue) then return {false, 0} end
   local left, laps, at = cmsgpack.unpack(cursor)
   if not left then left, laps, at = queue.opened_limits.count_held_back(), 2, '' end
-  at = walk_held(queue.opened_limits, at, math.min(left, END_BUDGET_TASKS), function(record) remove({id = record.id, record = record}) end)
+  at = walk_held(queue.opened_limits, at, math.min(left, END_BUDGET_TASKS), function(record)
+    remove({id = record.id, record = record})
+  end)
   -- A task can move to a lane that the first lap has passed.
   if not at then laps = laps - 1 end
   cursor = left > count and laps > 0 and cmsgpack.pack(left - count, laps, at or '')

@@ -85,12 +85,13 @@ local function write_metadata(term_key, caller)
   if caller.metadata then redis.call('HSET', term_key, 'metadata', caller.metadata, 'metadata_by', caller.id) end
 end
 
--- Writes the planned term of a caller that is not strict.
+-- Writes the planned term of a caller that is not strict. A *strict* one does not lead while an earlier leader may still do so,
+-- as after a failover.
 local function write_term(term_key, caller, term)
   write_leader(term_key, caller, term)
 
-  -- A strict leader may have left these fields, which do not describe this term. Without them, the next strict instance waits
-  -- for the longest ttl before it leads.
+  -- This deletes the fields that a strict leader has left, since they do not describe this term. The next strict instance then
+  -- takes the safe path, and waits for the longest ttl before it leads.
   local last = term.last
   if last.lineage or last['until'] or last.replicas or last.longest then
     redis.call('HDEL', term_key, 'lineage', 'syncs', 'until', 'replicas', 'longest')

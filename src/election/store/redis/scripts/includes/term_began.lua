@@ -58,7 +58,8 @@ local function complete_history(term_key, last)
   return count + 1
 end
 
--- Adds the caller's new term to the history. Shards have none.
+-- Adds the caller's new term to the history, and updates the group's name, its kind and its field `unstable`. The election of a
+-- shard keeps no history.
 local function record_term(term_key, caller, last, token, since, standbys)
   if caller.kind == 'shards' then return end
   -- A damaged streak must not keep the term out of the history.
@@ -70,6 +71,7 @@ local function record_term(term_key, caller, last, token, since, standbys)
 
   local has_rank = caller.rank ~= DEFAULT_RANK
   if has_rank then redis.call('HSET', term_key, 'ranked', 1) end
-  -- stability.lua reads these to recognise a deploy. With the default rank and up to two standbys, they make no difference.
+  -- stability.lua uses a term's rank (its leader's priority) and number of standbys to recognise a deploy. The default rank with
+  -- up to two standbys makes no difference there, and is not stored.
   if has_rank or standbys > 2 then write_term_rank(term_key, number, token, caller.rank, standbys) end
 end
