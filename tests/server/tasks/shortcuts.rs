@@ -1,4 +1,5 @@
-//! The shortcuts `limits/hand_over.lua` and `coalesce/swap.lua` have the same result as the rules that they bypass.
+//! The shortcuts `limits/hand_over.lua` and `coalesce/swap.lua` have the same result as the rules that they bypass, except in
+//! the cases of `differences.lua`.
 //!
 //! Each call of their scripts runs twice, with and without the shortcut, on copies of the data and at the same virtual time. The
 //! tests are Lua programs that run inside the server:

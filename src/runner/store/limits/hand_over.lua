@@ -58,12 +58,12 @@ end
 -- Reads the successors, and fills in the plan's `fields` and `next_in_line`. One that needs further permits is left to the rules,
 -- and so are those beyond the budget.
 local function plan_successors(limits, plan)
-  -- An empty id finds no record.
+  -- An empty id finds no record, and so no fields.
   local records = redis.call('HMGET', limits.keys.tasks, unpack(plan.successors))
   local bytes_left = BUDGET_BYTES
   for i = 1, #records do
     local fields, has_other_lanes, next_in_line = read_waiting_task(records[i])
-    if fields and not has_other_lanes and bytes_left > 0 then
+    if not has_other_lanes and bytes_left > 0 then
       plan.fields[i] = fields
       plan.next_in_line[i] = next_in_line
       if is_stored_apart(fields) then
