@@ -11,6 +11,7 @@ use std::sync::{Arc, Mutex};
 
 use harness::scripts::lua_files;
 use harness::{Admin, BULK_CAP, CAP, Server, command_proxy, rounds};
+use taskrunner::runner::{Client, Task};
 
 use super::refusals::{CONTENT, COPY};
 use super::{limited_batches, tour};
@@ -23,7 +24,10 @@ const FIRST_SAMPLE: usize = 3;
 #[test]
 fn no_task_is_stranded_when_a_script_fails_halfway() {
     let scripts = scripts();
-    let Outcome { mut tried, mut faults } = try_calls(1, |_, address| call_rare_scripts(address.port()));
+    let Outcome { mut tried, mut faults } = try_calls(1, |server, address| {
+        call_rare_scripts(address.port());
+        hold_back_fetched_tasks(server, address);
+    });
     // A cluster has only one database, so its scripts run on a single server here.
     for scheme in ["redis", "redis-cluster"] {
         let outcome = try_calls(rounds(12, 4), |server, address| {
@@ -125,6 +129,40 @@ fn call_rare_scripts(port: u16) {
         let reply = client.command(&Vec::from_iter(words.iter().map(String::as_str)));
         assert!(!matches!(reply, harness::Reply::Error(_)), "{line}: {reply:?}");
     }
+}
+
+/// Calls `limits/hold_back.lua` through the proxy. Its argument is binary, so `halfway.txt` cannot have it.
+fn hold_back_fetched_tasks(server: &Server, proxy: SocketAddr) {
+    const KINDS: &str = "limits limit-lanes limit-tasks limit-held limit-timers limit-checks index cancelled records \
+        expiries outbox ended-locks workflow-delayed retries retries-index history finished finished-expiries";
+    const FETCH: &str = r#"redis.pcall('XGROUP', 'CREATE', KEYS[1], 'shop', '0')
+        redis.call('XREADGROUP', 'GROUP', 'shop', 'worker', 'STREAMS', KEYS[1], '>')
+        local requests = {}
+        for i, id in ipairs(ARGV) do requests[i] = {id, 'worker', id, '', '1 0 1 job\t3""\n', 2, {'retry', id .. ' 0 shop'}} end
+        return cmsgpack.pack(requests)"#;
+
+    // The first task fills the limit. The others come from a producer that does not know it.
+    let client = Client::builder(server.url(), "shop").connect().expect("valid options");
+    let job = || Task::<String>::new("job");
+    job().concurrency(1).dispatch(&client, "task-held-0").expect("it is dispatched");
+    let ids = ["task-held-1", "task-held-2"]
+        .map(|payload| job().dispatch(&client, payload).expect("it is dispatched"));
+
+    let connection =
+        redis::Client::open(format!("redis://{proxy}")).and_then(|it| it.get_connection_with_timeout(CAP));
+    let mut connection = connection.expect("it connects");
+    connection.set_read_timeout(Some(BULK_CAP)).expect("a valid timeout");
+    let mut fetch = redis::cmd("EVAL");
+    fetch.arg(FETCH).arg(1).arg("shop:queue").arg(&ids[..]);
+    let requests: Vec<u8> = fetch.query(&mut connection).expect("they are fetched");
+
+    let script = fs::read(format!("{ASSEMBLED}/runner/store/limits/hold_back.lua")).expect("a script");
+    let keys = Vec::from_iter(KINDS.split(' ').map(|kind| format!("shop:queue:{kind}:shop")));
+    let mut hold_back = redis::cmd("EVAL");
+    hold_back.arg(script).arg(1 + keys.len()).arg("shop:queue").arg(keys);
+    hold_back.arg(&["1", "shop", "1", "", ""]).arg(requests);
+    let (held, _): (Vec<u32>, redis::Value) = hold_back.query(&mut connection).expect("it succeeds");
+    assert_eq!(held, [0, 1]);
 }
 
 struct Trials {
