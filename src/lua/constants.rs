@@ -63,6 +63,33 @@ constants! {
     SMALL_READ_BYTES: usize = 1 << 15;
     /// How many tasks it then reads at most with one command.
     MAX_READ_COUNT: usize = 16;
+    /// How many more bytes it reads to replace coalescing tasks than the new tasks have brought.
+    REPLACE_BUDGET_BYTES: usize = 4 * BUDGET_BYTES;
+    /// How many lanes it revisits, and how many of their timers it runs.
+    TIMER_BUDGET_LANES: usize = 200;
+    /// How many steps it takes from each end of a line to find a task's place.
+    PLACE_BUDGET_STEPS: usize = 100;
+    /// How many lines it describes, and how many of the permits that have been held for longest.
+    SAMPLE_BUDGET_LINES: usize = 100;
+    /// How many records it reads at once to find unfinished batches.
+    SAMPLE_BUDGET_RECORDS: usize = 500;
+    /// How many fields it scans for the names of schedules.
+    SAMPLE_BUDGET_FIELDS: usize = 2000;
+    /// Among how many retries with the same due time it searches for one task.
+    SEARCH_BUDGET_RETRIES: usize = 4096;
+    /// How many of one task's indexed entries it tries.
+    SEARCH_BUDGET_ENTRIES: usize = 100;
+    /// How many gaps between pending entries it searches for entries that were acknowledged but not deleted.
+    SEARCH_BUDGET_GAPS: usize = 100;
+    /// How many more finished tasks it deletes than it adds, so that a lower limit takes effect.
+    PRUNE_BUDGET_TASKS: usize = 100;
+    /// How many delayed tasks it lists.
+    LIST_BUDGET_TASKS: usize = 300;
+    /// How many delayed tasks that are about to be due it reads ahead, and how many bytes of them.
+    UPCOMING_BUDGET_TASKS: usize = 32;
+    UPCOMING_BUDGET_BYTES: usize = 1 << 14;
+    /// How many pending entries Redis may walk past while the script hands entries back.
+    RETURN_BUDGET_STEPS: usize = 1_000_000;
 
     /// How long a coalescing key's last run is kept for tasks whose key no instance could read yet.
     KEYLESS_WAIT_MS: u64 = 2 * HOUR_MS;

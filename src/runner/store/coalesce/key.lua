@@ -47,7 +47,7 @@ local function may_replace(queue, task)
   if is_read_already then return true end
   -- The script may read as much as its new tasks have brought, plus a fixed amount.
   local excess_bytes = (queue.replaced_bytes or 0) - (queue.added_bytes or 0)
-  return excess_bytes < 4 * BUDGET_BYTES
+  return excess_bytes < REPLACE_BUDGET_BYTES
 end
 
 -- Removes a task from the limits, and ends it as replaced. `ending` says where it is, as `endings.add` needs it.

@@ -1,4 +1,4 @@
--- Checks whether dead letters still exist, until it has read 1 MiB.
+-- Checks whether dead letters still exist, until it has read `BUDGET_BYTES`.
 -- KEYS: dead letters.
 -- ARGV: their ids.
 -- Returns the last id that it has checked, and those that are missing.

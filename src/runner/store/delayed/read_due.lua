@@ -8,7 +8,6 @@
 
 local delayed = KEYS[1]
 local most, left, at, ahead = tonumber(ARGV[1]), tonumber(ARGV[2]), tonumber(ARGV[3]), tonumber(ARGV[4])
-local MOST_UPCOMING, UPCOMING_BYTES = 32, 16384
 
 -- One by one, since a whole range could be too large.
 local function read_next()
@@ -23,9 +22,9 @@ while entry and read_score(score) <= now / 1000000 and #due < most and (#entry <
   entry, score = read_next()
 end
 local next_score = score or false
-left = math.min(left, UPCOMING_BYTES)
+left = math.min(left, UPCOMING_BUDGET_BYTES)
 if entry and read_score(score) > now / 1000000 then
-  while entry and read_score(score) <= (now + ahead) / 1000000 and #upcoming < MOST_UPCOMING and #entry <= left do
+  while entry and read_score(score) <= (now + ahead) / 1000000 and #upcoming < UPCOMING_BUDGET_TASKS and #entry <= left do
     upcoming[#upcoming + 1], left = {entry, score}, left - #entry
     entry, score = read_next()
   end

@@ -1,7 +1,7 @@
 -- Reads the claimed entries that this consumer still has, and resets their idle time.
 -- KEYS: stream.
 -- ARGV: group, consumer, ids...
--- Returns {id, fields} for each of the first ones, up to 1 MiB, or nil if the consumer has lost it. An entry without fields
+-- Returns {id, fields} for each of the first ones, up to `BUDGET_BYTES`, or nil if the consumer has lost it. An entry without fields
 -- was deleted, and is no longer pending.
 --#include "../includes/lists.lua"
 

@@ -11,7 +11,7 @@ local is_oldest = ARGV[6] == '1'
 local deleted, count = {}, math.floor((#ARGV - 6) / 2)
 if is_oldest then
   -- Redis 8.8 keeps pending entries in a list by time, and walks past all newer ones to place each of these.
-  count = math.min(count, math.ceil(1000000 / math.max(redis.call('XPENDING', stream, group)[1], 1)))
+  count = math.min(count, math.ceil(RETURN_BUDGET_STEPS / math.max(redis.call('XPENDING', stream, group)[1], 1)))
 end
 for i = 7, 5 + 2 * count, 2 do
   local id, deliveries = unpack(ARGV, i, i + 1)

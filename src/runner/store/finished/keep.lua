@@ -6,9 +6,6 @@
 --#include "../includes/retry_field.lua"
 --#include "../workflow/records.lua"
 
--- Beyond as many records as it adds, a script deletes this many, so that a lower limit takes effect.
-local EXTRA_DELETIONS = 100
-
 -- The JSON that describes a task. Callers know different parts of it, so this takes the best that is there: the message that was
 -- given, the message in its stream entry, its member of the delayed set, or only its name.
 local function message_of(task)
@@ -66,7 +63,7 @@ local function open_finished(queue)
     if added_count == 0 then return end
 
     records.put_all(expiries, values)
-    if most_kept then delete_excess(added_count + EXTRA_DELETIONS) end
+    if most_kept then delete_excess(added_count + PRUNE_BUDGET_TASKS) end
     records.commit()
   end
   return finished

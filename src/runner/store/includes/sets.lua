@@ -51,7 +51,7 @@ local function rank_at_cursor(key, cursor)
   return seek(key, score, prefix) + tonumber(skipped)
 end
 
--- Visits at most `limit` members or 1 MiB, from a cursor on. Returns the next cursor and its score, or nil at the end.
+-- Visits at most `limit` members or `BUDGET_BYTES`, from a cursor on. Returns the next cursor and its score, or nil at the end.
 local function walk_set(key, cursor, limit, visit)
   local rank = rank_at_cursor(key, cursor)
   local read_count = 1
@@ -70,7 +70,8 @@ local function walk_set(key, cursor, limit, visit)
   return cursor_at_rank(key, rank)
 end
 
--- Visits at most `limit` members or 1 MiB, for a script that then removes them. Returns the next cursor, or nil at the end.
+-- Visits at most `limit` members or `BUDGET_BYTES`, for a script that then removes them.
+-- Returns the next cursor, or nil at the end.
 -- Its cursor is empty at first, and then `<left> <cursor of walk_set>`. `left` counts down from the set's initial size, so that
 -- new members do not prolong the walk.
 local function drain_set(key, cursor, limit, visit)

@@ -34,8 +34,8 @@ local function is_past(bound, id)
   return is_before(ms .. '-' .. sequence, id)
 end
 
--- Calls `visit(id, fields)` for at most `limit` entries or 1 MiB. `command` is XRANGE or XREVRANGE. Returns the last id visited,
--- and whether there may be more.
+-- Calls `visit(id, fields)` for at most `limit` entries or `BUDGET_BYTES`. `command` is XRANGE or XREVRANGE.
+-- Returns the last id visited, and whether there may be more.
 local function walk_stream(command, key, from, to, limit, visit)
   local oldest = command == 'XREVRANGE' and redis.call('XRANGE', key, '-', '+', 'COUNT', 1)[1]
   local read_count = 1

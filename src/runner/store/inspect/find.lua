@@ -40,7 +40,7 @@ end
 -- Returns the wanted task's row if it is in the entry with the id `likely_entry`, or else in an entry that the index has for it.
 local function look_up_entry(stream, index, likely_entry)
   local from, to = index_range_of_task(wanted)
-  local candidates = redis.call('ZRANGE', index, from, to, 'BYLEX', 'LIMIT', 0, 100)
+  local candidates = redis.call('ZRANGE', index, from, to, 'BYLEX', 'LIMIT', 0, SEARCH_BUDGET_ENTRIES)
   table.insert(candidates, 1, index_member(wanted, likely_entry))
 
   for _, member in ipairs(candidates) do

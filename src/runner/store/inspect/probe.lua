@@ -9,8 +9,6 @@
 
 local set_keys, expiries, schedules = {unpack(KEYS, 1, 4)}, KEYS[5], KEYS[6]
 
-local SAMPLE = 500
-local SCANNED_FIELDS = 2000
 -- A batch may be stuck once it has not changed for this long.
 local OPEN_SUSPECT_AFTER_MS = 600000
 local SEALED_SUSPECT_AFTER_MS = 60000
@@ -38,15 +36,17 @@ end
 
 -- Returns a sample of the records that expire between two times, the latest first, as names and expiries in turn.
 local function sample_backwards(latest, earliest)
-  return redis.call('ZRANGE', expiries, digits(latest), digits(earliest), 'BYSCORE', 'REV', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
+  return redis.call('ZRANGE', expiries, digits(latest), digits(earliest), 'BYSCORE', 'REV',
+    'LIMIT', 0, SAMPLE_BUDGET_RECORDS, 'WITHSCORES')
 end
 
 -- Returns the ids and expiries of some unfinished batches.
 local function sample_batches(now)
   local batches = {}
-  local first_records = redis.call('ZRANGE', expiries, digits(now), '+inf', 'BYSCORE', 'LIMIT', 0, SAMPLE, 'WITHSCORES')
+  local first_records = redis.call('ZRANGE', expiries, digits(now), '+inf', 'BYSCORE',
+    'LIMIT', 0, SAMPLE_BUDGET_RECORDS, 'WITHSCORES')
   collect_batches(batches, first_records)
-  local has_read_all = #first_records < 2 * SAMPLE
+  local has_read_all = #first_records < 2 * SAMPLE_BUDGET_RECORDS
   if has_read_all then return batches end
 
   -- Other records may have filled that sample. So two more start at the open and at the sealed batches that have been unchanged
@@ -61,7 +61,7 @@ end
 -- Returns the names of some declared schedules, or false if the user may not scan. The caller then reads them in full.
 local function sample_schedule_names()
   -- A schedule has several fields in the hash. Matching only `done:<name>` finds each schedule once.
-  local reply = redis.pcall('HSCAN', schedules, 0, 'MATCH', done_field('*'), 'COUNT', SCANNED_FIELDS)
+  local reply = redis.pcall('HSCAN', schedules, 0, 'MATCH', done_field('*'), 'COUNT', SAMPLE_BUDGET_FIELDS)
   if reply.err then return false end
 
   local fields_and_values = reply[2]

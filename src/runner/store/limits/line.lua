@@ -12,9 +12,8 @@ local function has_earlier_entry(task, other) return is_before(task.first_entry,
 local function id_ahead(lane, task) return task.id ~= lane.first and task.before end
 
 -- Finds a task's place in dispatch order, and returns the ids of its future neighbours, ahead and behind. It searches from
--- both ends at once. After `REACH` steps it gives up, and the task goes where the search from the back has stopped.
+-- both ends at once. Once its budget is spent, the task goes where the search from the back has stopped.
 local function find_place(limits, lane, task)
-  local REACH = 100
   -- A coalescing lane brings its own comparison.
   local is_older = lane.is_older or has_earlier_entry
 
@@ -28,7 +27,7 @@ local function find_place(limits, lane, task)
 
   local front_id, back_id = lane.first, lane.last
   local behind_back_id = nil
-  for _ = 1, REACH do
+  for _ = 1, PLACE_BUDGET_STEPS do
     local back = back_id and limits.peek(back_id)
     if not back or not is_older(task, back) then break end
 

@@ -1,8 +1,8 @@
--- Reads the front of some lines: the first 100, and those of the permits that have been held for longest.
+-- Reads the front of some lines: the first ones, and those of the permits that have been held for longest.
 -- A *lane* is one key of a limit, and tasks wait in its *line* for a permit. Here, a *holder* is any task that has a permit.
 -- KEYS: the index of the retries, the limits' keys.
 -- ARGV: the ids of tasks that have been running for long.
--- Returns for each line its lane, its limit, its first task's first entry, its number of permits; a list of some of
+-- Returns for each line its lane, its limit, its first task's first entry, its taken permits; a list of some of
 -- their holders, each with its id, its last entry and the time of its retry if it waits for one; and until which Unix µs it
 -- is debounced or postponed (or 0).
 --#include "../../../lua/time.lua"
@@ -13,7 +13,6 @@
 local retries_index = KEYS[1]
 local limit_keys = {limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7]}
 
-local SAMPLE = 100
 local records = limit_records(limit_keys)
 local rows = {}
 -- For each lane that was read, the list of holders within its row, or false if it has no row.
@@ -56,6 +55,6 @@ end
 
 for _, id in ipairs(ARGV) do add_holder(id) end
 -- The longer a permit is held, the later its next check.
-for _, id in ipairs(redis.call('ZRANGE', limit_keys.checks, -SAMPLE, -1)) do add_holder(id) end
-for _, name in ipairs(redis.call('ZRANGE', limit_keys.held, 0, SAMPLE - 1)) do add_row(name) end
+for _, id in ipairs(redis.call('ZRANGE', limit_keys.checks, -SAMPLE_BUDGET_LINES, -1)) do add_holder(id) end
+for _, name in ipairs(redis.call('ZRANGE', limit_keys.held, 0, SAMPLE_BUDGET_LINES - 1)) do add_row(name) end
 return rows

@@ -21,9 +21,6 @@ local queue = {
 }
 local group, json = ARGV[2], ARGV[3]
 
--- How many lanes one call revisits, and how many timers it runs.
-local MOST_LANES = 200
-
 local limits = open_limits(queue)
 local declarations = open_declarations(limits)
 local lists_by_task = cjson.decode(json)
@@ -40,7 +37,7 @@ end
 -- After a limit has changed, loads its next lanes that have a line. The commit then admits from them and corrects their timers.
 -- `limit.revisit_from` is the cursor, and becomes nil after the last lane.
 local function revisit(name, limit)
-  while limit.revisit_from and revisited < MOST_LANES do
+  while limit.revisit_from and revisited < TIMER_BUDGET_LANES do
     local from, to = '(' .. limit.revisit_from, '(' .. end_of_lanes(name)
     local lane_name = redis.call('ZRANGE', queue.held, from, to, 'BYLEX', 'LIMIT', 0, 1)[1]
     if lane_name then correct_quiet_time(limits, limits.lane(lane_name)) end
@@ -77,7 +74,7 @@ for i = 1, #stored_limits, 2 do
   if limit.revisit_from then has_more = true end
 end
 
-local due = redis.call('ZRANGE', queue.timers, '-inf', to_score(limits.now), 'BYSCORE', 'LIMIT', 0, MOST_LANES)
+local due = redis.call('ZRANGE', queue.timers, '-inf', to_score(limits.now), 'BYSCORE', 'LIMIT', 0, TIMER_BUDGET_LANES)
 for _, name in ipairs(due) do
   local lane = limits.lane(name)
   -- A lane that has lost its record needs this, so that the commit removes its timer.

@@ -22,13 +22,11 @@ end
 -- score. Members with equal scores sort by their text, which starts with the task's id, so a binary search finds it. This uses
 -- only commands that a runner's ACL allows.
 local function find_retry(queue, id)
-  local MOST_SEARCHED = 4096
-
   local score = redis.call('ZSCORE', queue.retries_index, id)
   if not score then return nil, 0 end
 
   local prefix = retry_member_prefix(id)
-  local low, high = 0, MOST_SEARCHED
+  local low, high = 0, SEARCH_BUDGET_RETRIES
   local bytes = 0
   while low < high do
     local middle = math.floor((low + high) / 2)

@@ -3,12 +3,14 @@
 --#include "../includes/lists.lua"
 
 -- Returns the ids of the entries that were acknowledged but not deleted, as when a worker crashes in between. `delivered` is the
--- group's last delivered id. Returns nil beyond 1,000 entries or 1 MiB, since so many were probably kept on purpose.
+-- group's last delivered id. Returns nil if the budget is spent, since so many were probably kept on purpose.
 local function undeleted(stream, group, delivered)
-  local GAPS, ids, from, bytes = 100, {}, '-', 0
-  local pending = redis.call('XPENDING', stream, group, '-', '+', GAPS)
-  -- They lie in the gaps between the pending entries, so only the first `GAPS` gaps are read.
-  for i = 1, GAPS do
+  local ids = {}
+  local from = '-'
+  local bytes = 0
+  local pending = redis.call('XPENDING', stream, group, '-', '+', SEARCH_BUDGET_GAPS)
+  -- They lie in the gaps between the pending entries, and only the first gaps are read.
+  for i = 1, SEARCH_BUDGET_GAPS do
     -- After XGROUP SETID, a pending entry can come after the last delivered one.
     local is_last = not pending[i] or is_before(delivered, pending[i][1])
     local to, entry = is_last and delivered or '(' .. pending[i][1], nil

@@ -1,4 +1,4 @@
--- Deletes the delivered messages from an outbox, and reads the next ones: at most 500, or about 1 MiB.
+-- Deletes the delivered messages from an outbox, and reads the next ones, until its budget is spent.
 -- An outbox is a sorted set of messages for other queues, scored by their numbers.
 -- KEYS: records, expiries, outbox.
 -- ARGV: who forwards them, the number after which to read, the numbers of those delivered.
