@@ -204,12 +204,13 @@ fn one_file_reads_the_clock_and_one_appends_tasks() {
 }
 
 /// The owner of each stored layout, and pieces of code that would show knowledge of that layout.
-const LAYOUTS: [(&str, &[&str]); 15] = [
+const LAYOUTS: [(&str, &[&str]); 17] = [
     ("includes/held.lua", &["hold/"]),
     ("includes/terms.lua", &["% RING_SIZE"]),
     ("includes/streak.lua", &["(%d+) (%d+) (%d+) (%d+)"]),
     ("includes/slots.lua", &["'standby:", "':rank'"]),
     ("includes/successor.lua", &["'^(%d+) (.+)'"]),
+    ("includes/rank.lua", &["rank:sub(6)", "'9'"]),
     ("includes/retry_member.lua", &["cmsgpack.pack(id", "cmsgpack.unpack(member"]),
     ("includes/retry_field.lua", &["id .. ' 0 '", "'^%S+ (%d+)'"]),
     ("includes/index_member.lua", &["id .. ' ' .. entry", "'[ 0'"]),
@@ -218,6 +219,7 @@ const LAYOUTS: [(&str, &[&str]); 15] = [
     ("limits/lane_record.lua", &["(%S*) (%S*) (%S*)", "rep('%S* '"]),
     ("limits/lane_name.lua", &[r"name, '\t'", r"'\t1'", r"'^[^\t]*'"]),
     ("limits/lane_list.lua", &["1 0 1", "(%d+ %d+ %d+)", "coalesce "]),
+    ("limits/limit_record.lua", &[r#""waiting":"#, r#""coalescing":"#]),
     ("schedules/fields.lua", &["'timing:", "'done:", "'declared:", "'trace:"]),
     ("workflow/outbox.lua", &["'ZADD', queue.outbox", "head, body"]),
 ];

@@ -9,6 +9,7 @@
 --#include "../includes/ids.lua"
 --#include "../includes/streams.lua"
 --#include "../limits/lane_list.lua"
+--#include "../limits/lane_record.lua"
 --#include "../limits/line.lua"
 --#include "../limits/opened.lua"
 --#include "../limits/task_record.lua"
@@ -128,7 +129,7 @@ local function open_coalescing(queue, endings, has_written)
 
   -- Starts the key's quiet time, or extends it if a task was waiting for its end.
   local function debounce(key, now)
-    local was_debouncing = #key.line > 0 and key.lane.quiet_until
+    local was_debouncing = #key.line > 0 and is_debouncing(key.lane)
     if not was_debouncing then key.lane.held_since = now end
     set_quiet_time(key.lane, now)
   end
@@ -150,7 +151,7 @@ local function open_coalescing(queue, endings, has_written)
 
     -- A retry has no place to inherit, and the task must not overtake those that remain in the line.
     local has_passed
-    if replacement and not replacement.is_retry and not key.lane.first then
+    if replacement and not replacement.is_retry and not has_line(key.lane) then
       has_passed = take_over(limits, task, replacement)
     else
       debounce(key, limits.now)

@@ -80,7 +80,7 @@ local function swap_in_line(swap, id, fields, now, writes)
   lane.first = id
   lane.last = id
   -- A new debounce starts now, and its longest wait counts from `held_since`.
-  if not lane.quiet_until then lane.held_since = now end
+  if not is_debouncing(lane) then lane.held_since = now end
   set_quiet_time(lane, now)
 
   push_pair(writes.lanes, swap.name, encode_lane(lane, now))

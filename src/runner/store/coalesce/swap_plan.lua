@@ -75,7 +75,7 @@ local function plan_swap(queue, plan, name, fields)
   local stored = redis.call('HGET', queue.lanes, name)
   if not stored then return nil end
   local lane = decode_lane(stored, plan.limit, plan.now)
-  if lane.first then
+  if has_line(lane) then
     if not can_swap_in_line(queue, lane, fields, plan.now) then return nil end
     return {lane = lane, name = name, stored = stored, is_in_stream = false}
   end

@@ -68,7 +68,9 @@ local this_second = math.floor(server_millis() / 1000) * 1000
 local too_old = digits(math.max(this_second - kept_for, 0))
 local letters = dead_letters(dead)
 -- For each letter to delete: its id, its task's name and its member of the index.
-local ids, names, indexed = {}, {}, {}
+local ids = {}
+local names = {}
+local indexed = {}
 
 -- The id up to which letters are deleted: any while there are too many, and then only the old ones.
 local function deletion_bound()

@@ -90,9 +90,12 @@ local next_lock = 1
 -- One table for all, which is faster.
 local task = {}
 for i = 1, #values, VALUES_PER_MOVE do
-  local lock_value, lock_lasts
-  task.kind, task.member, task.message, task.retry, lock_value, lock_lasts, task.headers =
-    unpack(values, i, i + VALUES_PER_MOVE - 1)
+  local kind, member, message, retry, lock_value, lock_lasts, headers = unpack(values, i, i + VALUES_PER_MOVE - 1)
+  task.kind = kind
+  task.member = member
+  task.message = message
+  task.retry = retry
+  task.headers = headers
 
   local outcome = 'gone'
   if lock_value ~= '' then

@@ -4,6 +4,7 @@
 -- Returns how many tasks were held back before and after; or nil, without a change, if an instance still has a limit.
 --#include "../includes/append.lua"
 --#include "lane_list.lua"
+--#include "lane_record.lua"
 --#include "rules.lua"
 --#include "task_record.lua"
 
@@ -31,7 +32,7 @@ while tasks_left > 0 and bytes_left > 0 do
   local lane = limits.lane(name)
   cursor = '(' .. name
   tasks_left = tasks_left - 1
-  while lane.first and limits.task(lane.first) and tasks_left > 0 and bytes_left > 0 do
+  while has_line(lane) and limits.task(lane.first) and tasks_left > 0 and bytes_left > 0 do
     local fields = limits.remove(limits.task(lane.first))
     append(queue, next_id(queue), unpack(fields))
     tasks_left = tasks_left - 1

@@ -6,6 +6,7 @@
 --#include "entries.lua"
 --#include "lane_list.lua"
 --#include "lane_name.lua"
+--#include "lane_record.lua"
 --#include "line.lua"
 --#include "task_record.lua"
 
@@ -26,10 +27,10 @@ local function open_commit(limits, timers, writer)
 
   -- Lets tasks pass a lane while it has room and the budget lasts.
   local function serve_line(lane)
-    while lane.first and permits.room(lane) >= 1 and tasks_left > 0 and bytes_left > 0 do
+    while has_line(lane) and permits.room(lane) >= 1 and tasks_left > 0 and bytes_left > 0 do
       local task = limits.task(lane.first)
       if not (task and is_held_back(task)) then
-        -- Somebody has deleted the records, so the line is lost.
+        -- The lane names a task that is not in its line. Somebody has deleted records, so the line is lost.
         lane.first, lane.last = nil, nil
         return
       end

@@ -81,7 +81,8 @@ local function write_hand_overs(limits, plan, others)
   local lanes, deleted = {}, {}
   for i = 1, #plan.ids do
     local fields = plan.fields[i]
-    if fields then
+    local has_successor = fields ~= nil
+    if has_successor then
       local name, limit = plan.lanes[i], plan.limits[i]
       local successor, next_in_line = plan.successors[i], plan.next_in_line[i]
       local entry = limits.entry_id()

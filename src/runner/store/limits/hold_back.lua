@@ -53,7 +53,7 @@ local function hold_back(request)
   if not fields then return false end
 
   local task = limits.new_task(request.id, request.entry)
-  task.fields = fields
+  limits.hold_back(task, fields)
   -- The task gets a copy, since the list of names is shared.
   limits.permits.set_lanes(task, {unpack(lane_names)})
   -- This puts it into the line of its first full lane. Should it pass them all, the commit appends it to the stream again.

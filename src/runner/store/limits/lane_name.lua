@@ -8,7 +8,9 @@
 -- `rate_limit`. A task passes its lanes in that order. A function that takes a lane's name also takes a limit's.
 --
 -- A *lane* is one key of a limit. A task with both keyed limits may also wait in a lane for that *pair* of keys.
-local KEYED_CONCURRENCY, KEYED_RATE, LAST_POSITION = 1, 2, 4
+local KEYED_CONCURRENCY = 1
+local KEYED_RATE = 2
+local LAST_POSITION = 4
 
 -- The name of the task that a lane limits.
 local function task_of_lane(name) return string.match(name, '^[^\t]*') end

@@ -32,6 +32,12 @@
 -- Whether the lane's `latest` task is its *holder*. The lane then names that task's entry, and the task's record may be stale.
 local function has_holder(lane) return lane.entry ~= false end
 
+-- Whether any task waits in the lane's line.
+local function has_line(lane) return lane.first and true or false end
+
+-- Whether a coalescing key has a quiet time. It keeps that until its next task gets the permit.
+local function is_debouncing(lane) return lane.quiet_until ~= nil end
+
 -- Until when a coalescing key admits no task, because it is debounced or postponed. 0 if it is neither.
 local function held_until(lane) return math.max(lane.quiet_until or 0, lane.postponed_until or 0) end
 
@@ -59,15 +65,15 @@ local function decode_lane(stored, limit, now)
   local EMPTY_LANE = '   0 '
   local entry, first, latest, admitted, last, timer, spent, saved_at, coalescing =
     string.match(stored or EMPTY_LANE, '^(%S*) (%S*) (%S*) (%d+) (%S*) ?(%d*) ?(%S*) ?(%d*)(.*)')
-  local has_line = first ~= ''
+  local is_line_stored = first ~= ''
   local lane = {
     limit = limit,
     entry = entry ~= '' and entry,
     latest = latest ~= '' and latest,
-    first = has_line and first,
-    last = has_line and last,
+    first = is_line_stored and first,
+    last = is_line_stored and last,
     -- writer.lua uses this to tell whether the line has appeared or emptied.
-    had_line = has_line,
+    had_line = is_line_stored,
     admitted = tonumber(admitted),
     timer = tonumber(timer) or 0,
     spent = 0,

@@ -36,7 +36,7 @@ local function open_timers(records, permits, writer)
 
   -- When the lane needs its next visit, or 0 if it needs none.
   local function timer_of(lane)
-    local waits_only_for_time = lane.first and lane.admitted < lane.limit.burst
+    local waits_only_for_time = has_line(lane) and lane.admitted < lane.limit.burst
     if waits_only_for_time then return admission_time(lane) end
     -- The start or the end of an admitted task will load the lane.
     if lane.admitted > 0 then return 0 end

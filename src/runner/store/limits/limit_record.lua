@@ -32,5 +32,8 @@ local function encode_limit(limit)
   return cjson.encode(limit)
 end
 
+-- How many tasks a stored limit holds back, as text or 0. Unlike decoding, this cannot fail.
+local function waiting_in_limit(stored) return string.match(stored, '"waiting":(%d+)') or 0 end
+
 -- Whether a stored limit has this coalescing rule. It is quicker than decoding.
 local function has_rule(stored, rule) return string.find(stored, '"coalescing":"' .. rule .. '"', 1, true) ~= nil end

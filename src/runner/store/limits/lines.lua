@@ -25,7 +25,7 @@ local function add_row(name)
   holders_by_lane[name] = false
 
   local lane = records.lane(name)
-  local first = lane.first and records.peek(lane.first)
+  local first = has_line(lane) and records.peek(lane.first)
   if not first then return end
   local stored_limit = redis.call('HGET', limit_keys.limits, limit_of_lane(name))
   if not stored_limit then return end

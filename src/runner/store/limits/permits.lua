@@ -55,7 +55,7 @@ local function open_permits(records)
   -- Whether a task may take a permit now. It must not overtake the lane's line, unless this is the lane in which it has
   -- already waited for its `turn`.
   function permits.is_free(lane, turn)
-    if lane.first and lane ~= turn then return false end
+    if has_line(lane) and lane ~= turn then return false end
     return permits.room(lane) >= 1
   end
 

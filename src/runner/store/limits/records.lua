@@ -20,7 +20,7 @@ local function limit_records(keys)
     limits = {},
     lanes = {},
     tasks = {},
-    -- The loaded lanes again, in a list for each position.
+    -- The loaded lanes again, in a list for each position up to `LAST_POSITION`.
     lanes_at = {{}, {}, {}, {}},
     -- Changes to `limit-checks`, to `limit-held` and to the fields that are stored apart. False removes a member.
     checks = {},
@@ -31,7 +31,9 @@ local function limit_records(keys)
     -- How often `peek` was called.
     peeks = 0,
   }
-  local limits, lanes, tasks = records.limits, records.lanes, records.tasks
+  local limits = records.limits
+  local lanes = records.lanes
+  local tasks = records.tasks
 
   function records.limit(name)
     if not limits[name] then limits[name] = decode_limit(redis.call('HGET', keys.limits, name)) end
@@ -40,6 +42,7 @@ local function limit_records(keys)
 
   -- Loads a lane's limit, but not the lane.
   function records.limit_of(lane_name)
+    -- This saves parsing the name.
     if lanes[lane_name] then return lanes[lane_name].limit end
     return records.limit(limit_of_lane(lane_name))
   end
@@ -94,7 +97,7 @@ local function limit_records(keys)
     records.checks[lane.name] = false
   end
 
-  -- Loads a task, so that it will be saved. Returns false if it has no record.
+  -- Loads a task, so that it will be saved. A holder becomes an ordinary admitted task. Returns false if it has no record.
   function records.task(id)
     if tasks[id] ~= nil then return tasks[id] end
     local task = read_task(id)
@@ -122,6 +125,9 @@ local function limit_records(keys)
     tasks[id] = {id = id, entry = entry, first_entry = first_entry or entry, lanes = {}, passed = 0}
     return tasks[id]
   end
+
+  -- Holds a task back: its record keeps its `fields`, in a form that task_record.lua describes, until `take_fields`.
+  function records.hold_back(task, fields) task.fields = fields end
 
   -- The list of a held-back task's fields and values.
   function records.list_fields(task) return load_fields(keys.tasks, task.id, task.fields) end

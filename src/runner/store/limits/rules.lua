@@ -98,11 +98,12 @@ local function open_limits(queue)
   -- Lets the commit append a task that has all its permits.
   function limits.admit(task) table.insert(limits.admitted, task) end
 
-  -- Creates a dispatched task, without a permit or a place in a line. Its message is its first field. `id` is optional.
+  -- Creates a dispatched task. It is held back, without a permit or a place in a line. Its message is its first field.
+  -- `id` is optional.
   function limits.create(fields, lane_list, id)
     id = id or reserve_id()
     local task = limits.new_task(id, id)
-    task.fields = stored_fields(id, fields)
+    limits.hold_back(task, stored_fields(id, fields))
     permits.set_lanes(task, limits.declare_all(lane_list, 'producer'))
     return task
   end
@@ -133,7 +134,7 @@ local function open_limits(queue)
 
   -- Removes a task with its permits and its place in a line. If it was held back, returns its list of fields.
   function limits.remove(task)
-    -- A failed script can leave a *stray*: a held-back task that is in no line, and that its limits have not counted.
+    -- A failed script can leave a *stray*: a held-back task that is in no line, and is not counted among its limits' users.
     if not is_stray(limits, task) then
       if is_waiting(task) then leave_line(limits, limits.lane(next_lane(task)), task) end
       permits.forget_user(task)

@@ -109,8 +109,8 @@ local function finish(task, may_run, commit)
   local fields = fields_to_hold(queue, request)
   -- Whoever reclaims a deleted entry reports it.
   if not fields then return {'gone', false} end
-  -- With its fields in its record, the task is held back. repair.lua then need not check that its entry exists.
-  task.fields = fields
+  limits.hold_back(task, fields)
+  -- repair.lua need not check that its entry exists.
   limits.checks[task.id] = false
   commit()
   remove_entries(queue, {request})

@@ -53,10 +53,11 @@ local function open_writer(records)
   -- Returns a lane's record, or nil if it has nothing to remember. It also updates `limit-held` and its limit's users.
   local function prepare_lane(lane)
     -- '0' is the score with which the lane is added, and false removes it.
-    if lane.first and not lane.had_line then records.held[lane.name] = '0' end
-    if lane.had_line and not lane.first then records.held[lane.name] = false end
+    local has_line_now = has_line(lane)
+    if has_line_now and not lane.had_line then records.held[lane.name] = '0' end
+    if lane.had_line and not has_line_now then records.held[lane.name] = false end
 
-    local has_tasks = lane.admitted > 0 or lane.first
+    local has_tasks = lane.admitted > 0 or has_line_now
     if not has_tasks then lane.postponed_until = nil end
 
     -- An idle lane still has to remember a rate's recent starts (`spent`), and a coalescing key's last run (`newest`).

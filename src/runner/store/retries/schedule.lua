@@ -61,7 +61,7 @@ local function copy_fields(task, entry, count)
   return true
 end
 
--- Ends a task instead of retrying it. `is_deleted` tells the commit to delete the entry as well as acknowledge it.
+-- Ends a task instead of retrying it. The commit acknowledges its entry, and deletes it if the queue does so.
 local function end_task(task, entry, outcome)
   endings.add({id = task.id, outcome = outcome, fields = task.fields, entry = entry, is_deleted = queue.deletes})
 end
@@ -114,7 +114,9 @@ endings.check()
 check_access(queue.retries, 'ZADD')
 
 -- Lists of pairs: scores and members for the retries, scores and ids for their index, and task ids and their new entries.
-local added, indexed, appended = {}, {}, {}
+local added = {}
+local indexed = {}
+local appended = {}
 local score_by_delay = {}
 for _, task in ipairs(failed) do
   local id, delay = task.id, task.delay

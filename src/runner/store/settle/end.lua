@@ -138,7 +138,8 @@ local function open_endings(queue, lock_keys, dead_keys)
   --   set, member, index   or its member of a sorted set, and that set's index;
   --   record               or its record in a limit's line
   function endings.add(task)
-    if task.record then task.fields = queue.opened_limits.remove(task.record) end
+    local was_held_back = task.record ~= nil
+    if was_held_back then task.fields = queue.opened_limits.remove(task.record) end
     if task.fields then read_fields(task) end
     if finished or task.outcome ~= 'succeeded' then note_outcome(task) end
 
@@ -158,8 +159,8 @@ local function open_endings(queue, lock_keys, dead_keys)
     if task.index then removals.remove_member(task.index, id) end
     if not is_missing[queue.cancelled] then removals.remove_member(queue.cancelled, id) end
 
-    -- Its permits. A task with a `record` has left its limits in the first step.
-    if task.record then return end
+    -- Its permits. A held-back task has left its limits in the first step.
+    if was_held_back then return end
     if queue.opened_limits or used_limits(queue) then
       limited = limited or open_limited_endings(queue, endings, dead_keys)
       limited.add(task)

@@ -11,7 +11,9 @@
 local function open_limited_endings(queue, endings, dead_keys)
   local limited = {}
   -- Three parallel lists of the tasks that have named their only lane, and may be its holder.
-  local holder_lanes, holder_entries, holder_ids = {}, {}, {}
+  local holder_lanes = {}
+  local holder_entries = {}
+  local holder_ids = {}
   local other_ids = {}
   -- The coalescing lanes whose task has run, and the stream's length when the first of them was noted.
   local noted_lanes = {}

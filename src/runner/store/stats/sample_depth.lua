@@ -4,6 +4,7 @@
 -- Returns the number of seconds until the next minute.
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
+--#include "../limits/limit_record.lua"
 --#include "backlog.lua"
 --#include "history.lua"
 
@@ -18,5 +19,5 @@ local counts = backlog(stream, group, deletes, most_bytes, returned_to, unknown_
 if counts and may_delete then call_in_parts('XDEL', stream, counts.undeleted) end
 local depth = counts and counts.open - counts.pending + counts.returned or 0
 local limits = redis.call('HGETALL', limits_key)
-for i = 2, #limits, 2 do depth = depth + (string.match(limits[i], '"waiting":(%d+)') or 0) end
+for i = 2, #limits, 2 do depth = depth + waiting_in_limit(limits[i]) end
 return add_to_history(history, 0, 0, depth)

@@ -76,7 +76,7 @@ end
 --   'ending'          with `ending`
 local function parse_outbox_message(packed)
   local head, body, extra = cmsgpack.unpack(packed)
-  local number, kind, target, lock = head[1], head[2], head[3], head[4]
+  local number, kind, target, lock = unpack(head, 1, 4)
 
   if kind == 'count' then return {number = number, kind = kind, batch = target, counts = body, is_swept = extra} end
   if kind == 'unmark' and extra then return {number = number, kind = 'ending', ending = extra} end

@@ -3,5 +3,8 @@
 
 local DEFAULT_RANK = '6553509223372036854775808'
 
--- Returns a rank's priority. A higher one sorts higher.
+-- Returns a text that sorts above every real rank, since those start with at most 65535.
+local function top_rank() return '9' end
+
+-- Returns a rank's priority, as text of a fixed width. A higher one sorts higher.
 local function priority(rank) return rank:sub(6) end

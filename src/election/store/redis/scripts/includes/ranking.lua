@@ -1,5 +1,6 @@
 -- Ranks the *standbys*, the instances that wait to lead. succession.rs has the rules. Times are in ms.
 -- A rank is a text of digits, and a better one sorts higher. A *successor* is a standby that was named to lead next.
+--#include "rank.lua"
 --#include "slots.lua"
 --#include "stability.lua"
 --#include "successor.lua"
@@ -36,11 +37,9 @@ local function ranked(term_key, now, after_outage)
   local only_failures = not has_ranks
   if not successor and unstable_terms(term_key, now * 1000, only_failures) then return end
 
-  -- This sorts above every real rank, since those start with at most 65535.
-  local TOP_RANK = '9'
   local salt = tostring(now)
   for _, standby in ipairs(standbys) do
-    if standby.id == successor then standby.rank = TOP_RANK end
+    if standby.id == successor then standby.rank = top_rank() end
     standby.order = standby.rank .. redis.sha1hex(standby.id .. salt)
   end
   table.sort(standbys, function(a, b) return a.order > b.order end)
