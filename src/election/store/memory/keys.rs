@@ -145,8 +145,8 @@ impl GroupKeys {
         }
     }
 
-    /// Tries to win the lease, by the steps of `attempt.lua`. The caller can also win a lease that it holds already,
-    /// which happens if the reply to an earlier win was lost.
+    /// Tries to win the lease, by the steps of `attempt.lua` or `attempt_strict.lua`. The caller can also win a lease that
+    /// it holds already, which happens if the reply to an earlier win was lost.
     fn acquire(
         &mut self,
         request: &AcquireRequest,

@@ -161,7 +161,8 @@ local function open_coalescing(queue, endings, has_written)
     return has_passed and 'passed' or 'waiting'
   end
 
-  -- Lets a member of a batch that is now sealed replace the older tasks of its key.
+  -- Lets a task in its key's line replace the older ones, now that its batch is *sealed*: complete, and sure to run. While its
+  -- `open_batch` is set, a task supersedes only members of that batch, since they may all still be cancelled.
   function coalescing.seal(task)
     local limits = limits_of(queue)
     local key = load_key(limits, task)
@@ -170,7 +171,8 @@ local function open_coalescing(queue, endings, has_written)
     replace_in_line(queue, endings, task, key.line)
     if not replacement then return end
 
-    -- A retry has no place to inherit, and the task must not overtake those that remain ahead of it.
+    -- A retry has no place to inherit, and the task must not overtake those that remain ahead of it. So it stays in the line,
+    -- and the limits' commit gives the freed permit to whichever task is first.
     if replacement.is_retry or key.lane.first ~= task.id then
       end_owner(replacement)
       return

@@ -22,8 +22,8 @@ for _, name in ipairs(cjson.decode(json)) do wanted[name] = true end
 local examples_left = 0
 if cursor == '' then examples_left = 4 end
 
--- Whether the error `why` says that the task could not start. `could_not_start` counts only right after `, attempt <n>) `, since
--- a handler's own error can have the same words later in the text.
+-- Whether the error `why` is a *refusal*: the task could not start. The text `could_not_start` counts only right after
+-- `, attempt <n>) `, since a handler's own error can have the same words later in the text.
 local function is_refusal(why)
   if starts_with(why, unreadable) then return true end
   local after_attempt = string.match(why, ', attempt %d+%) (.*)') or ''

@@ -67,7 +67,7 @@ local function open_declarations(records)
     limit.source = declaration.source
   end
 
-  -- Counts a looser declaration, at most one in a second.
+  -- Counts a looser declaration, at most one in a second. `declared` is the time of the last one; the clock may have been set back.
   local function count_dispute(limit)
     if math.abs(now_ms - limit.declared) < SAME_SECOND_MS then return end
     limit.declared = now_ms
@@ -78,18 +78,18 @@ local function open_declarations(records)
   function declarations.declare(declaration)
     local limit = records.limit(declaration.name)
     local is_in_force = limit.source ~= nil
-    local is_from_worker = limit.source == 'worker'
+    local was_set_by_worker = limit.source == 'worker'
 
     -- A producer never changes numbers that are in force. It may set a rule, unless a worker has set one.
     if declaration.source == 'producer' and is_in_force then
-      local has_workers_rule = is_from_worker and limit.coalescing
+      local has_workers_rule = was_set_by_worker and limit.coalescing
       if declaration.rule and not has_workers_rule then apply_rule(limit, declaration) end
       return
     end
 
-    -- A worker replaces a producer's numbers at once, unless it would remove the limit.
-    local is_protected = is_from_worker or declaration.numbers == NO_LIMIT
-    if is_protected and is_looser(limit, declaration) then
+    -- A looser declaration has to be repeated before it overrides another worker's, or removes the limit.
+    local must_be_repeated = was_set_by_worker or declaration.numbers == NO_LIMIT
+    if must_be_repeated and is_looser(limit, declaration) then
       count_dispute(limit)
       if limit.disputed < LOOSEN_AFTER then return end
     end

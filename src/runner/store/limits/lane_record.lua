@@ -4,7 +4,7 @@
 --   first              the id of the first task in its line
 --   latest             the id of the task that got its last permit
 --   admitted           how many of its permits are taken
---   last               the id of the last task in its line
+--   last               the id of the last task in its line; it means nothing if `first` is empty
 --
 --   timer              its score in `limit-timers`, or 0
 --   spent              how much of its burst recent starts have used up; this shrinks at the limit's rate
@@ -23,8 +23,8 @@
 -- Times are Unix µs. Empty groups at the end are left out. Only a coalescing key has the last three groups, which
 -- ../coalesce.rs explains. Older releases ignore and drop the values that they do not know.
 --
--- Add a new value at the very end, since all releases read by position. If the value must keep the record of an idle lane from
--- being deleted, also add it to `is_needed` in writer.lua.
+-- Add a new value at the very end, since all releases read by position, and name it in tests/server/tasks/shortcuts/snapshot.lua.
+-- If the value must keep the record of an idle lane from being deleted, also add it to `is_needed` in writer.lua.
 --
 -- A *lane* is one key of a limit. Tasks wait in its *line* for a *permit* to run.
 --#include "../../../lua/time.lua"

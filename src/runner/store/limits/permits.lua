@@ -1,7 +1,8 @@
 -- How many permits a lane has left, and how a task takes one and gives it back.
 --
 -- A concurrency limit's permit lasts until the task ends. A rate limit's lasts until the task's start is *charged*, which adds
--- it to the lane's `spent`. Until then the permit reserves a part of the burst, so that admitted tasks cannot pile up.
+-- 1 to the lane's `spent`. Until then the permit reserves a part of the burst, so that admitted tasks cannot pile up. `spent`
+-- falls steadily, by 1 in each `interval` µs. For a concurrency limit, both are always 0.
 --
 -- A *lane* is one key of a limit. Its limit's `burst` is how many permits it has, and `admitted` counts those that are taken. A
 -- task has passed the first `task.passed` of its lanes.
@@ -18,7 +19,7 @@ local function open_permits(records)
     if not lane.is_pair then lane.limit.admitted = math.max(lane.limit.admitted + change, 0) end
   end
 
-  -- Adds `change` to the reference count of each lane's limit. A limit without users is deleted.
+  -- Adds `change` to the reference count of each lane's limit. writer.lua deletes a limit without users.
   local function count_users(lane_names, change)
     for i = 1, #lane_names do
       local limit = records.limit_of(lane_names[i])
@@ -41,7 +42,8 @@ local function open_permits(records)
     local FAST_INTERVAL_US, ROUNDING_ERROR = 100000, 1e-9
     local limit = lane.limit
     local left = limit.burst - lane.spent
-    -- With a burst of 1, a fast rate admits half an interval early, to make up for the trip to a worker.
+    -- With a burst of 1, a fast rate admits half an interval early, to make up for the trip to a worker. A concurrency
+    -- limit of 1 also gets here, but half a permit admits no task.
     if limit.burst == 1 and limit.interval <= FAST_INTERVAL_US then return left + 0.5 end
     return left + ROUNDING_ERROR
   end

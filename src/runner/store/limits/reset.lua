@@ -52,20 +52,24 @@ local function return_to_stream(queue, limits, tasks)
   return moved, true
 end
 
--- Deletes one step of the records, and moves their tasks to the stream, where they ask for new permits. Returns how many.
--- While a task still has its permits, it only schedules that task's check, and returns nil. `is_empty` says whether
--- the queue has no unfinished entries or retries.
+-- Moves some of the held-back tasks to the stream, where they ask for new permits, and deletes their records. Returns how many.
+-- Later calls move the rest. `is_empty` says whether the queue has no unfinished entries or retries.
+--
+-- A reset forgets all permits. So while a task may still have one, this moves nothing and returns nil. repair.lua then goes on
+-- with its checks, and the reset is tried again once those tasks have ended.
 local function reset_limits(queue, limits, is_empty)
   local tasks, has_read_all = some_tasks(limits)
   for _, task in ipairs(tasks) do
     if not is_held_back(task) then limits.check_after(task, limits.now) end
   end
-  if next(limits.checks) then return nil end
+  local has_scheduled_checks = next(limits.checks) ~= nil
+  if has_scheduled_checks then return nil end
   -- Unless the queue is empty, a task with permits may be among those that were not read.
   if not has_read_all and not is_empty then return nil end
 
   limits.check_access()
   check_append(queue.tasks)
+  -- The lines are of no use any more. Later calls find the remaining tasks by their own records.
   redis.call('DEL', queue.lanes, queue.held)
   local moved, has_moved_all = return_to_stream(queue, limits, tasks)
   if has_read_all and has_moved_all then redis.call('DEL', queue.tasks, queue.limits) end

@@ -11,6 +11,9 @@
 --   order            for a coalescing task, its order if its id does not give that
 --
 -- Without the last two, it ends after its last lane. The scripts of all releases read these values by position.
+-- So add a new value after `order`, and raise the count in `encode_task`. Name it in tests/server/tasks/shortcuts/snapshot.lua too.
+--
+-- After a hand-over, a task's record still looks held back. Its lane's record then has its entry; see `detach_holder`.
 --
 -- `fields` has one of three forms: the list of the entry's fields and values; only the message, for a new task without other
 -- fields; or their size, if they are *stored apart* in the same hash, under the task's id and a space.

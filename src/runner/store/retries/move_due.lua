@@ -1,5 +1,4 @@
--- Moves failed tasks whose next attempt is due back to the stream, the earliest first: until it has moved 500 tasks
--- or 1 MB.
+-- Moves failed tasks whose next attempt is due back to the stream, the earliest first, until its budget is spent.
 -- KEYS: those of `fence`; then retries, stream, the index of each, and the records of limited tasks.
 -- ARGV: those of `fence`, and a seed for ids; then for how many ms to look ahead.
 -- Returns after how many ms the next one is due, or nil if none is due within that time.

@@ -75,11 +75,11 @@ local function definition_of(schedules, name)
   return {values.timing[name] or '', values.missed[name] or 'once', values.message[name] or ''}
 end
 
--- Gives a schedule this definition in the draft of the schedules. With another timing it starts afresh from `now`, and
--- otherwise it keeps the occurrences that it has missed. Returns whether it starts afresh.
+-- Gives a schedule this definition in `schedules`, a draft that is saved later. If it is new or gets another timing, it starts
+-- afresh from `now`. Otherwise it keeps the occurrences that it has missed. Returns whether it starts afresh.
 local function put_definition(schedules, name, definition, now)
   local timing, missed, message = unpack(definition)
-  -- `put` returns whether the value has changed. `done` is the time up to which occurrences are handled, if it exists.
+  -- `put` returns whether the value has changed. `done` is the time up to which occurrences are handled.
   local has_new_timing = put(schedules, 'timing', name, timing)
   local restarts = has_new_timing or not schedules.values.done[name]
   if restarts then put(schedules, 'done', name, now) end

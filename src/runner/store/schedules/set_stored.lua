@@ -6,6 +6,7 @@
 -- A WAIT that falls short turns every reply but nil into an error.
 --
 -- A client writes a *claim* on a name before it adds the schedule. A client that adds it to another queue cancels that claim.
+-- A schedule that moves to another queue leaves a *trace* of its progress behind, from which its new copy continues.
 -- A schedule *restarts* if it is new here or gets another timing. `done` is the time up to which its occurrences are handled.
 -- `old` is the schedule as this script has found it, with false or nil for each missing value.
 --#include "../../../lua/time.lua"
@@ -60,10 +61,10 @@ local function choose_score(old, old_score, now)
   return old_score
 end
 
--- Deletes the claim on the name, if there is one, together with its trace.
+-- Deletes the claim on the name. A claim means that the schedule has just been added here, so a trace from an earlier move out
+-- of this queue is outdated, and goes too.
 -- A user who may set schedules need not be allowed to delete. The claim then stays until the schedule is removed.
 local function clear_claim(old)
-  -- The trace is the progress that an earlier move out of this queue has left.
   if old.claim then redis.pcall('HDEL', schedules, claim_field(name), trace_field(name)) end
 end
 

@@ -7,7 +7,8 @@
 --#include "../coalesce/keyless.lua"
 --#include "../limits/lane_name.lua"
 
--- Collects the ending tasks that may have permits. The queue's limits must be open. `dead_keys` is optional.
+-- Collects the ending tasks that may have permits. The queue's limits must be open. The optional `dead_keys` remembers the
+-- successes and dead letters of coalescing keys, so that a letter is not requeued after a newer task has succeeded.
 local function open_limited_endings(queue, endings, dead_keys)
   local limited = {}
   -- Three parallel lists of the tasks that have named their only lane, and may be its holder.
@@ -23,12 +24,15 @@ local function open_limited_endings(queue, endings, dead_keys)
 
   -- If a task coalesces, records its run, so that no older task of its key runs after it.
   local function note_run(task)
-    -- Loading a holder would keep `hand_over` from passing its permit on, so this asks its limit first.
-    if task.lane and not queue.opened_limits.limit_of(task.lane).coalescing then
-      plain_limit = limit_of_lane(task.lane)
+    -- `note_last_run` loads the task's lane, and `hand_over` leaves a loaded lane to the slower rules. So where the lane's name
+    -- is known, this first checks whether its limit coalesces at all.
+    local lane_name = task.lane
+    if lane_name and not queue.opened_limits.limit_of(lane_name).coalescing then
+      plain_limit = limit_of_lane(lane_name)
       return
     end
 
+    -- `order` is the task's dispatch time, as an entry id.
     local lane, order = note_last_run(queue, endings, task.id)
     if not lane then return end
     table.insert(noted_lanes, lane)

@@ -32,11 +32,11 @@ local function open_batches(queue, records, outbox)
     return batch.swept[batches.OWN_QUEUE]
   end
 
-  -- Stores an unfinished batch, and keeps it and its final task for this many ms.
-  local function keep(id, batch, lasts)
+  -- Stores an unfinished batch, and keeps it and its final task for `lasts_ms`.
+  local function keep(id, batch, lasts_ms)
     -- Without a value, `put` only renews the record's expiry.
-    records.put('final:' .. id, lasts)
-    records.put('batch:' .. id, lasts, cjson.encode(batch))
+    records.put('final:' .. id, lasts_ms)
+    records.put('batch:' .. id, lasts_ms, cjson.encode(batch))
   end
 
   -- Enqueues a batch's final task, if it is still stored, and notes its id in the batch.

@@ -5,11 +5,13 @@
 -- otherwise an empty list. `batch` is the id of the batch of a task or a count, or empty.
 --
 --   kind    target   body                               extra
---   task    a queue  a task as `enqueue` takes it
+--   task    a queue  a task as enqueue.lua takes it
 --   count   a batch  what to add to each of its counts  true if the source has no member of this cancelled batch left
 --   mark    a queue  the id of a cancelled batch
 --   unmark  a queue  the id of a finished batch
 --   unmark  a queue  the id of a delayed follow-up      how it has ended, as `endings.add` takes it
+--
+-- A new value goes after the extra, with false for a missing extra.
 --#include "../../../lua/time.lua"
 --#include "records.lua"
 

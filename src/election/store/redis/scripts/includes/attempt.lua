@@ -18,6 +18,7 @@ local function drop_own_lease(lease, ttl)
 end
 
 -- Tries to win the lease, and returns the script's reply. `holder` is the lease's value, or false if it is free.
+-- It must come from a GET in the same script, since the check below is all that guards the DEL and the SET.
 local function acquire(lease, term_key, caller, holder)
   if holder and holder ~= caller.id then return stand_by(lease, term_key, caller, holder) end
 

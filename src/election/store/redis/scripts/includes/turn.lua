@@ -1,5 +1,6 @@
 -- Gives a lower priority a turn, so that leaders who keep stepping down starve nobody. succession.rs has the rule.
 -- A *standby* is an instance that waits to lead. It gets a *turn* when the field `successor` names it, so that it leads next.
+-- That field also has the token of the term in which it was named.
 -- A *term* is one instance's time as the leader. Terms are numbered, and each has a larger token than the one before.
 --#include "../../../../../lua/time.lua"
 --#include "terms.lua"
