@@ -9,14 +9,18 @@
 //! - `snapshot.lua` decodes the data, and says where the two may differ by design.
 //! - `hand_over_cases.lua` and `swap_cases.lua` have a case for each guard, and `differences.lua` the known exceptions.
 //! - `random.lua` draws operations from a seed. `SHORTCUTS_SEED` sets the first seed.
+//!
+//! `guards.rs` removes each guard in turn, to show that its case notices.
 
 #![allow(clippy::print_stderr, reason = "the random test prints its seeds")]
+
+mod guards;
 
 use std::path::Path;
 use std::{env, fs};
 
 use harness::scripts::lua_files;
-use harness::{Admin, BULK_CAP, Reply, Server, rounds};
+use harness::{Admin, BULK_CAP, Server, rounds};
 
 use crate::ASSEMBLED;
 
@@ -61,16 +65,19 @@ fn random_operations_have_the_same_result_with_and_without_the_shortcuts() {
 /// Runs a module that returns a list of faults, and asserts that there are none.
 #[track_caller]
 fn assert_passes(module: &str, arguments: &[&str]) {
+    let faults = faults_of(&program(module), arguments);
+    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+}
+
+fn faults_of(program: &str, arguments: &[&str]) -> Vec<String> {
     let server = Server::with(&["--lua-time-limit", "600000"]);
     let mut admin = Admin::tcp(server.port(), BULK_CAP).expect("it connects");
 
-    let program = program(module);
-    let mut command = vec!["EVAL", &program, "0"];
+    let mut command = vec!["EVAL", program, "0"];
     command.extend(arguments);
 
     let reply = admin.command(&command);
-    let faults = Vec::from_iter(reply.list().iter().map(Reply::text));
-    assert!(faults.is_empty(), "{}", faults.join("\n\n"));
+    reply.list().iter().map(|fault| fault.text().to_owned()).collect()
 }
 
 /// One text that runs the module `main`. It has all modules, and as further modules the scripts that they name.

@@ -1,0 +1,97 @@
+//! Removing any one guard of a shortcut makes one of its cases fail.
+
+use harness::rounds;
+
+use super::{faults_of, program};
+
+/// Code with a guard, and the same code without it. Assembled scripts have no indentation.
+type Guard = (&'static str, &'static str);
+
+const HAND_OVER: &[Guard] = &[
+    ("if not stored then return nil end\nif limits.lanes[name]", "if limits.lanes[name]"),
+    ("if limits.lanes[name] then return nil end", ""),
+    ("if not after_latest then return nil end", ""),
+    ("if holders_entry ~= ended_entry then return nil end", ""),
+    ("(limit and is_lane_of(name, limit_name))", "limit"),
+    ("if limit.coalescing then return nil end", ""),
+    ("if string.find(tail, prefix_when_full, 1, true) ~= 1 then return nil end", ""),
+    ("if not has_other_lanes and bytes_left > 0", "if bytes_left > 0"),
+    ("if is_stored_apart(fields) then\nplan.is_large", "if false then\nplan.is_large"),
+    ("if has_successor then", "if true then"),
+];
+
+/// Without this guard, the shortcut's budget no longer shows as a known difference.
+const HAND_OVER_BUDGET: &[Guard] = &[("not has_other_lanes and bytes_left > 0", "not has_other_lanes")];
+
+const SWAP: &[Guard] = &[
+    // The call.
+    ("not sent_keys[1] and queue.retention", "queue.retention"),
+    ("queue.retention == '' and swap_tasks", "swap_tasks"),
+    ("if not rule then return nil end", ""),
+    ("if tag_of(first_fields) ~= '' then return nil end", ""),
+    ("if queue.results ~= '' and cjson.decode(queue.results)[name_of_task] then return nil end", ""),
+    ("if not has_rule(stored_limit or '', rule) then return nil end", ""),
+    ("if not is_planned[list] then", "if true then"),
+    ("if not swap or bytes_left <= 0", "if bytes_left <= 0"),
+    ("if not swap or bytes_left <= 0", "if not swap"),
+    ("if not stored then return nil end\nlocal lane = decode_lane", "local lane = decode_lane"),
+    // The old task, wherever it is.
+    ("then return is_plain_message(fields) end", "then return true end"),
+    ("is_plain_message(message) and has_first_retry_field", "has_first_retry_field"),
+    ("has_first_retry_field(fields, id) and tag_of", "tag_of"),
+    ("has_first_retry_field(fields, id) and tag_of(fields) == ''", "has_first_retry_field(fields, id)"),
+    // An old task in the line.
+    ("if lane.first ~= lane.last then return false end", ""),
+    ("if size_of(new_fields) > INLINE_BYTES then return false end", ""),
+    ("not old_fields or is_stored_apart", "is_stored_apart"),
+    ("is_stored_apart(old_fields) or has_other_lanes", "has_other_lanes"),
+    ("is_stored_apart(old_fields) or has_other_lanes", "is_stored_apart(old_fields)"),
+    ("if not ends_without_effects(lane.first, old_fields) then return false end", ""),
+    ("return lane.admitted > 0 or lane.timer > now", "return true"),
+    // An old task in the stream.
+    ("if groups.err then return nil end", ""),
+    ("if not plan.delivered then return nil end", ""),
+    ("lane.admitted ~= 1 or not lane.latest", "not lane.latest"),
+    ("lane.admitted ~= 1 or not lane.latest", "lane.admitted ~= 1"),
+    ("if not is_before_its_turn then return nil end", ""),
+    ("is_before(delivered, lane.place or entry)", "is_before(delivered, entry)"),
+    ("if not stored then return nil end\nlocal fields = stored[2]", "local fields = stored[2]"),
+    ("if not has_permit(fields, pack_single_permit(entry, ONE_AT_A_TIME, name)) then return nil end", ""),
+    ("if not ends_without_effects(lane.latest, fields) then return nil end", ""),
+    // The checks before the first write.
+    ("redis.call('HSET', queue.lanes, last_swap.name, last_swap.stored)", ""),
+    ("last_swap.stored)\ncheck_access(queue.tasks, 'HDEL')", "last_swap.stored)"),
+    ("check_access(queue.stream, 'XDEL')\nfor _, swap", "for _, swap"),
+    ("check_access(queue.checks, 'ZADD', 'ZREM')", ""),
+];
+
+#[test]
+#[ignore = "slow"]
+fn each_guard_of_the_hand_over_has_a_case_that_needs_it() {
+    assert_needed("hand_over_cases", HAND_OVER);
+    assert_needed("differences", HAND_OVER_BUDGET);
+}
+
+#[test]
+#[ignore = "slow"]
+fn each_guard_of_the_swap_has_a_case_that_needs_it() {
+    assert_needed("swap_cases", SWAP);
+}
+
+/// A full soak run tries all guards. Other runs try the first, and check that the rest are still in the scripts.
+#[track_caller]
+fn assert_needed(module: &str, guards: &[Guard]) {
+    let program = program(module);
+    for (with, _) in guards {
+        assert!(program.contains(with), "the scripts no longer have {with:?}");
+    }
+
+    let mut unnoticed = Vec::new();
+    for (with, without) in guards.iter().take(rounds(guards.len(), 1)) {
+        let faults = faults_of(&program.replace(with, without), &[]);
+        if faults.is_empty() {
+            unnoticed.push((with, without));
+        }
+    }
+    assert!(unnoticed.is_empty(), "no case notices these changes: {unnoticed:#?}");
+}
