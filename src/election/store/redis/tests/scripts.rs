@@ -263,4 +263,8 @@ fn whole_commands_stay_small() {
         let bytes = build(&operation(action)).get_packed_command().len();
         assert!(bytes <= limit, "{action:?} sends {bytes} bytes");
     }
+
+    // The guide gives this size.
+    let bytes = first_acquire_command(&strict(ACQUIRES)).get_packed_command().len();
+    assert!(bytes <= 25_000, "a strict attempt sends {bytes} bytes");
 }
