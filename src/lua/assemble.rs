@@ -11,6 +11,9 @@
 //!
 //! A script's *fast path* is its code before its last group of unindented includes. Functions that it does not need are defined
 //! after it, so it must not declare a name that they use.
+//!
+//! A *part* is a function whose name starts with `open_`. Functions that only one part needs are defined when that is called.
+//! This also keeps a script below Lua's limit of 200 local names.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -99,7 +102,8 @@ impl Assembly<'_> {
         let (fast_path, rest) = self.lines.split_at(self.fast_path_end);
         let (fast_path, postponed) = split_off_unused_functions(fast_path);
         let (rest, _) = split_off_unused_functions(&[&postponed, rest].concat());
-        fast_path.iter().chain(&rest).flat_map(|line| [line.trim_start(), "\n"]).collect()
+        let blocks = split_into_blocks(&rest);
+        join_lines(&fast_path) + &text_within(None, &blocks, &enclosing_parts(&blocks))
     }
 }
 
@@ -108,10 +112,9 @@ fn split_off_unused_functions<'a>(lines: &[&'a str]) -> (Vec<&'a str>, Vec<&'a s
     let (mut used, mut unused) = (Vec::new(), Vec::new());
     let mut named = BTreeSet::new();
     // Backwards, since only later code can name a local function.
-    for block in lines.chunk_by(|_, next| next.starts_with(' ') || *next == "end").rev() {
-        let function = block[0].strip_prefix("local function ").and_then(|rest| rest.split_once('('));
-        if function.is_none_or(|(name, _)| named.contains(name)) {
-            named.extend(block.iter().flat_map(|line| line.split(ends_name)));
+    for block in split_into_blocks(lines).into_iter().rev() {
+        if function_name(block).is_none_or(|name| named.contains(name)) {
+            named.extend(names_in(block));
             used.push(block);
         } else {
             unused.push(block);
@@ -120,6 +123,67 @@ fn split_off_unused_functions<'a>(lines: &[&'a str]) -> (Vec<&'a str>, Vec<&'a s
     used.reverse();
     unused.reverse();
     (used.concat(), unused.concat())
+}
+
+/// For each block, the innermost part that has all its uses, as the position of that part's block. `None` is the top level.
+fn enclosing_parts(blocks: &[Block<'_, '_>]) -> Vec<Option<usize>> {
+    let mut enclosing = vec![None; blocks.len()];
+    // For each name, the parts around all its uses so far, the outermost first.
+    let mut parts_around_uses = BTreeMap::<&str, Vec<usize>>::new();
+    for (position, block) in blocks.iter().enumerate().rev() {
+        let function = function_name(block);
+        let mut parts = function.and_then(|name| parts_around_uses.get(name)).cloned().unwrap_or_default();
+        enclosing[position] = parts.last().copied();
+
+        let is_part = function.is_some_and(|name| name.starts_with("open_")) && block.len() > 1;
+        if is_part {
+            parts.push(position);
+        }
+        for name in names_in(block) {
+            let around_uses = parts_around_uses.entry(name).or_insert_with(|| parts.clone());
+            around_uses.retain(|part| parts.contains(part));
+        }
+    }
+    enclosing
+}
+
+/// The text of the blocks that this part encloses.
+fn text_within(part: Option<usize>, blocks: &[Block<'_, '_>], enclosing: &[Option<usize>]) -> String {
+    let mut text = String::new();
+    for (position, block) in blocks.iter().enumerate().filter(|(position, _)| enclosing[*position] == part) {
+        let helpers = text_within(Some(position), blocks, enclosing);
+        match block[0].split_once('(') {
+            // The original function goes behind its helpers, so that they do not see its parameters.
+            Some((head, parameters)) if !helpers.is_empty() => {
+                let body = join_lines(&block[1..]);
+                text.push_str(&format!(
+                    "{head}(...)\n{helpers}return (function({parameters}\n{body})(...)\nend\n"
+                ));
+            }
+            _ => text.push_str(&join_lines(block)),
+        }
+    }
+    text
+}
+
+/// An unindented line, with the indented lines and the `end` that follow it.
+type Block<'lines, 'text> = &'lines [&'text str];
+
+fn split_into_blocks<'lines, 'text>(lines: &'lines [&'text str]) -> Vec<Block<'lines, 'text>> {
+    lines.chunk_by(|_, next| next.starts_with(' ') || *next == "end").collect()
+}
+
+fn function_name<'text>(block: Block<'_, 'text>) -> Option<&'text str> {
+    let (name, _) = block[0].strip_prefix("local function ")?.split_once('(')?;
+    Some(name)
+}
+
+fn names_in<'text>(block: Block<'_, 'text>) -> impl Iterator<Item = &'text str> {
+    block.iter().flat_map(|line| line.split(ends_name))
+}
+
+fn join_lines(lines: &[&str]) -> String {
+    lines.iter().flat_map(|line| [line.trim_start(), "\n"]).collect()
 }
 
 /// The path of `target`, which is relative to the file `from`.

@@ -107,6 +107,21 @@ fn a_fast_path_defines_only_the_functions_that_it_needs() {
     assert_eq!(assemble_all(&sources), Ok(files(&[("script.lua", script)])));
 }
 
+#[test]
+fn a_part_defines_the_functions_that_only_it_needs() {
+    let source = "local function shared() end\nlocal function of_inner() shared() end\nlocal function of_both() end\n\
+                  local function open_inner()\n  of_inner(of_both)\nend\n\
+                  local function open_outer(x)\n  open_inner(of_both)\nend\n\
+                  shared(open_outer)";
+    let script = "local function shared() end\n\
+                  local function open_outer(...)\nlocal function of_both() end\n\
+                  local function open_inner(...)\nlocal function of_inner() shared() end\n\
+                  return (function()\nof_inner(of_both)\nend\n)(...)\nend\n\
+                  return (function(x)\nopen_inner(of_both)\nend\n)(...)\nend\n\
+                  shared(open_outer)\n";
+    assert_eq!(assemble_all(&files(&[("script.lua", source)])), Ok(files(&[("script.lua", script)])));
+}
+
 struct Source {
     /// Within `src`.
     path: String,
