@@ -69,7 +69,7 @@ local function swap_in_stream(queue, swap, fields, now, writes)
   push_pair(writes.lanes, swap.name, encode_lane(lane, now))
   push_pair(writes.tasks, id, encode_new_admitted(swap.name))
   writes.replaced[#writes.replaced + 1] = old_id
-  table.insert(writes.deleted_entries, swap.entry)
+  writes.deleted_entries[#writes.deleted_entries + 1] = swap.entry
   return id
 end
 

@@ -47,6 +47,6 @@ end
 -- Like `try_append`, but an error ends the script.
 local function append(queue, id, ...)
   local added = try_append(queue, id, ...)
-  if added.err then error(added.err, 0) end
+  if added ~= id and added.err then error(added.err, 0) end
   return added
 end

@@ -6,7 +6,8 @@
 -- Appends the task `id` with its permit, as the entry with the id `entry`. Returns the id that the entry has got.
 -- `fields` is only the message, or a list of fields and values that starts with 'payload' and the message.
 local function append_admitted(queue, entry, id, fields, permit)
-  if is_message_only(fields) then
+  -- Indexing a message gives nil, and is quicker than `is_message_only`.
+  if not fields[1] then
     return append(queue, entry, 'payload', fields, 'permit', permit, 'retry', first_retry_field(id))
   end
   return append(queue, entry, fields[1], fields[2], 'permit', permit, unpack(fields, 3))

@@ -130,18 +130,23 @@ local function place_in_lane(stored) return string.match(stored, '^' .. string.r
 -- The next three functions let hand_over.lua change the front of a record without a pattern, which takes much longer.
 -- The *tail* of a record is the part from `admitted` on.
 
--- Returns a stored lane's `entry`, its `first` and its tail. Nil if the record has too few values.
-local function split_lane(stored)
-  local find, sub = string.find, string.sub
-  local after_entry = find(stored, ' ', 1, true)
-  local after_first = after_entry and find(stored, ' ', after_entry + 1, true)
-  local after_latest = after_first and find(stored, ' ', after_first + 1, true)
-  if not after_latest then return nil end
-  return sub(stored, 1, after_entry - 1), sub(stored, after_entry + 1, after_first - 1), sub(stored, after_latest + 1)
-end
-
 -- The text with which the tail starts if this many permits are taken.
 local function tail_prefix(admitted) return admitted .. ' ' end
+
+-- Returns a stored lane's `first` and its tail. Nil unless the lane has this `entry`, and its tail starts with this prefix.
+local function split_lane(stored, entry, prefix)
+  local find, sub = string.find, string.sub
+  if find(stored, entry .. ' ', 1, true) ~= 1 then return nil end
+
+  local after_entry = #entry + 1
+  local after_first = find(stored, ' ', after_entry + 1, true)
+  local after_latest = after_first and find(stored, ' ', after_first + 1, true)
+  if not after_latest then return nil end
+
+  local tail = sub(stored, after_latest + 1)
+  if find(tail, prefix, 1, true) ~= 1 then return nil end
+  return sub(stored, after_entry + 1, after_first - 1), tail
+end
 
 -- The record with these first three values, and a tail from `split_lane`.
 local function join_lane(entry, first, latest, tail) return entry .. ' ' .. (first or '') .. ' ' .. latest .. ' ' .. tail end

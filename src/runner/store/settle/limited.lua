@@ -11,10 +11,11 @@
 -- successes and dead letters of coalescing keys, so that a letter is not requeued after a newer task has succeeded.
 local function open_limited_endings(queue, endings, dead_keys)
   local limited = {}
-  -- Three parallel lists of the tasks that have named their only lane, and may be its holder.
-  local holder_lanes = {}
-  local holder_entries = {}
+  -- Parallel lists of the tasks that have named their only lane, and may be its holder. Lanes and limits are listed by name.
   local holder_ids = {}
+  local holder_entries = {}
+  local holder_lanes = {}
+  local holder_limits = {}
   local other_ids = {}
   -- The coalescing lanes whose task has run, and the stream's length when the first of them was noted.
   local noted_lanes = {}
@@ -42,16 +43,20 @@ local function open_limited_endings(queue, endings, dead_keys)
 
   -- Notes a task of `endings.add`, whose permits `limited.free_permits` will free.
   function limited.add(task)
-    local has_run = task.outcome and task.outcome ~= 'cancelled'
+    local lane_name = task.lane
     -- A plain limit does not coalesce, so there is no run to record.
-    local has_plain_limit = task.lane and plain_limit and is_lane_of(task.lane, plain_limit)
-    if has_run and not has_plain_limit then note_run(task) end
+    local has_plain_limit = lane_name and plain_limit and is_lane_of(lane_name, plain_limit)
+    if not has_plain_limit then
+      local has_run = task.outcome and task.outcome ~= 'cancelled'
+      if has_run then note_run(task) end
+    end
 
-    if task.lane then
+    if lane_name then
       local at = #holder_ids + 1
-      holder_lanes[at] = task.lane
-      holder_entries[at] = task.entry
       holder_ids[at] = task.id
+      holder_entries[at] = task.entry
+      holder_lanes[at] = lane_name
+      holder_limits[at] = has_plain_limit and plain_limit or limit_of_lane(lane_name)
     else
       other_ids[#other_ids + 1] = task.id
     end
@@ -69,7 +74,8 @@ local function open_limited_endings(queue, endings, dead_keys)
   -- Frees the permits of all noted tasks. `pass_permits` is `hand_over`, which adds the tasks that it cannot handle to
   -- `other_ids`.
   function limited.free_permits(limits, pass_permits)
-    if #holder_ids > 0 then pass_permits(limits, holder_lanes, holder_entries, holder_ids, other_ids) end
+    local holders = {ids = holder_ids, entries = holder_entries, lanes = holder_lanes, limits = holder_limits}
+    if #holder_ids > 0 then pass_permits(limits, holders, other_ids) end
     for _, id in ipairs(other_ids) do limits.task_ended(id) end
   end
 

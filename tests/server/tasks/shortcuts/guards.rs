@@ -8,16 +8,20 @@ use super::{faults_of, program};
 type Guard = (&'static str, &'static str);
 
 const HAND_OVER: &[Guard] = &[
-    ("if not stored then return nil end\nif limits.lanes[name]", "if limits.lanes[name]"),
-    ("if limits.lanes[name] then return nil end", ""),
+    ("if stored and not may_have_changed", "if not may_have_changed"),
+    ("not may_have_changed and not limit.coalescing", "not limit.coalescing"),
+    ("not may_have_changed and not limit.coalescing", "not may_have_changed"),
+    ("if find(stored, entry .. ' ', 1, true) ~= 1 then return nil end", ""),
     ("if not after_latest then return nil end", ""),
-    ("if holders_entry ~= ended_entry then return nil end", ""),
-    ("(limit and is_lane_of(name, limit_name))", "limit"),
-    ("if limit.coalescing then return nil end", ""),
-    ("if string.find(tail, prefix_when_full, 1, true) ~= 1 then return nil end", ""),
+    ("if find(tail, prefix, 1, true) ~= 1 then return nil end", ""),
+    ("if ended.limits[i] ~= limit_name then", "if not limit_name then"),
+    ("if not stored then return nil end\nlocal _, _, _, _, _, after", "local _, _, _, _, _, after"),
     ("if not has_other_lanes and bytes_left > 0", "if bytes_left > 0"),
-    ("if is_stored_apart(fields) then\nplan.is_large", "if false then\nplan.is_large"),
+    // What it writes.
     ("if has_successor then", "if true then"),
+    ("count == 0 and limits.entry_id() or next_id(queue)", "next_id(queue)"),
+    ("if is_stored_apart(fields) then\nplan.is_large", "if false then\nplan.is_large"),
+    ("if not next_in_line then limits.held", "if true then limits.held"),
 ];
 
 /// Without this guard, the shortcut's budget no longer shows as a known difference.
@@ -35,12 +39,20 @@ const SWAP: &[Guard] = &[
     ("if not swap or bytes_left <= 0", "if bytes_left <= 0"),
     ("if not swap or bytes_left <= 0", "if not swap"),
     ("if not stored then return nil end\nlocal lane = decode_lane", "local lane = decode_lane"),
+    ("if not plan then return nil end", ""),
+    (
+        "queue.results ~= '' and cjson.decode(queue.results)[name_of_task]",
+        "cjson.decode(queue.results)[name_of_task]",
+    ),
+    ("has_rule(stored_limit or '', rule)", "has_rule(stored_limit, rule)"),
     // The old task, wherever it is.
     ("then return is_plain_message(fields) end", "then return true end"),
     ("is_plain_message(message) and has_first_retry_field", "has_first_retry_field"),
     ("has_first_retry_field(fields, id) and tag_of", "tag_of"),
     ("has_first_retry_field(fields, id) and tag_of(fields) == ''", "has_first_retry_field(fields, id)"),
     // An old task in the line.
+    ("if has_line(lane) then\nif not can_swap_in_line", "if false then\nif not can_swap_in_line"),
+    ("if not can_swap_in_line(queue, lane, fields, plan.now) then return nil end", ""),
     ("if lane.first ~= lane.last then return false end", ""),
     ("if size_of(new_fields) > INLINE_BYTES then return false end", ""),
     ("not old_fields or is_stored_apart", "is_stored_apart"),
@@ -49,6 +61,9 @@ const SWAP: &[Guard] = &[
     ("if not ends_without_effects(lane.first, old_fields) then return false end", ""),
     ("return lane.admitted > 0 or lane.timer > now", "return true"),
     // An old task in the stream.
+    ("if not entry then return nil end\nreturn {lane", "return {lane"),
+    ("value_of(groups[i], 'name') == queue.group then return (", "true then return ("),
+    ("if not has_holder(lane) then entry = entry_in_task", "if true then entry = entry_in_task"),
     ("if groups.err then return nil end", ""),
     ("if not plan.delivered then return nil end", ""),
     ("lane.admitted ~= 1 or not lane.latest", "not lane.latest"),
@@ -63,6 +78,24 @@ const SWAP: &[Guard] = &[
     ("last_swap.stored)\ncheck_access(queue.tasks, 'HDEL')", "last_swap.stored)"),
     ("check_access(queue.stream, 'XDEL')\nfor _, swap", "for _, swap"),
     ("check_access(queue.checks, 'ZADD', 'ZREM')", ""),
+    ("swap.is_in_stream and not has_holder(swap.lane)", "swap.is_in_stream"),
+    ("swap.is_in_stream and not has_holder(swap.lane)", "not has_holder(swap.lane)"),
+    // What it writes.
+    ("if added == id then return id end", "if true then return id end"),
+    (
+        "if not has_holder(lane) then\nredis.call('ZADD', queue.checks",
+        "if true then\nredis.call('ZADD', queue.checks",
+    ),
+    ("if may_be_indexed then", "if true then"),
+    ("may_be_indexed then redis.pcall", "may_be_indexed then redis.call"),
+    ("lane.place = lane.place or swap.entry", "lane.place = swap.entry"),
+    ("if not is_debouncing(lane) then lane.held_since", "if true then lane.held_since"),
+    ("if i == 1 or i == #tasks then", "if i == 1 then"),
+    ("if i == 1 or i == #tasks then", "if i == #tasks then"),
+    (
+        "pcall(count_dropped, queue.history, 'replaced', plan.",
+        "count_dropped(queue.history, 'replaced', plan.",
+    ),
 ];
 
 #[test]

@@ -123,9 +123,10 @@ end)
 
 declined("the lane's record is damaged, and its task's record is lost", function()
   queue.dispatch(SERIAL, 'a')
-  redis.call('HSET', 'lanes', 'sync\t1"a"', 'junk')
+  local holder = queue.fetch()[1]
+  redis.call('HSET', 'lanes', 'sync\t1"a"', holder.entry .. ' junk')
   redis.call('DEL', 'tasks')
-  queue.finish(queue.fetch())
+  queue.finish({holder})
   assert(redis.call('XLEN', 'stream') == 0, 'the task has not ended')
 end)
 
