@@ -65,11 +65,11 @@ constants! {
     MAX_READ_COUNT: usize = 16;
     /// How many more bytes it reads to replace coalescing tasks than the new tasks have brought.
     REPLACE_BUDGET_BYTES: usize = 4 * BUDGET_BYTES;
-    /// How many lanes it revisits, and how many of their timers it runs.
+    /// How many lanes it revisits, and how many due timers it runs.
     TIMER_BUDGET_LANES: usize = 200;
     /// How many steps it takes from each end of a line to find a task's place.
     PLACE_BUDGET_STEPS: usize = 100;
-    /// How many lines it describes, and how many of the permits that have been held for longest.
+    /// How many of the first lines it samples, and how many of the permits that have been held for longest.
     SAMPLE_BUDGET_LINES: usize = 100;
     /// How many records it reads at once to find unfinished batches.
     SAMPLE_BUDGET_RECORDS: usize = 500;

@@ -161,8 +161,8 @@ local function open_coalescing(queue, endings, has_written)
     return has_passed and 'passed' or 'waiting'
   end
 
-  -- Lets a task in its key's line replace the older ones, now that its batch is *sealed*: complete, and sure to run. While its
-  -- `open_batch` is set, a task supersedes only members of that batch, since they may all still be cancelled.
+  -- Lets a task in its key's line replace the older ones, now that its batch is *sealed*: it gets no more members. While its
+  -- `open_batch` is set, a task supersedes only members of that batch, which may yet be abandoned.
   function coalescing.seal(task)
     local limits = limits_of(queue)
     local key = load_key(limits, task)

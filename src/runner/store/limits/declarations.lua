@@ -67,7 +67,8 @@ local function open_declarations(records)
     limit.source = declaration.source
   end
 
-  -- Counts a looser declaration, at most one in a second. `declared` is the time of the last one; the clock may have been set back.
+  -- Counts a looser declaration, at most one in a second. `declared` is when a declaration was last applied or counted.
+  -- `abs` allows for a clock that was set back.
   local function count_dispute(limit)
     if math.abs(now_ms - limit.declared) < SAME_SECOND_MS then return end
     limit.declared = now_ms

@@ -2,7 +2,7 @@
 --
 -- A concurrency limit's permit lasts until the task ends. A rate limit's lasts until the task's start is *charged*, which adds
 -- 1 to the lane's `spent`. Until then the permit reserves a part of the burst, so that admitted tasks cannot pile up. `spent`
--- falls steadily, by 1 in each `interval` µs. For a concurrency limit, both are always 0.
+-- falls steadily, by 1 in each `interval` µs. For a concurrency limit, `spent` and `interval` are 0.
 --
 -- A *lane* is one key of a limit. Its limit's `burst` is how many permits it has, and `admitted` counts those that are taken. A
 -- task has passed the first `task.passed` of its lanes.

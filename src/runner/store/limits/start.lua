@@ -110,7 +110,7 @@ local function finish(task, may_run, commit)
   -- Whoever reclaims a deleted entry reports it.
   if not fields then return {'gone', false} end
   limits.hold_back(task, fields)
-  -- repair.lua need not check that its entry exists.
+  -- repair.lua need not check a held-back task.
   limits.checks[task.id] = false
   commit()
   remove_entries(queue, {request})

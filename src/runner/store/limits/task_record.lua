@@ -11,7 +11,8 @@
 --   order            for a coalescing task, its order if its id does not give that
 --
 -- Without the last two, it ends after its last lane. The scripts of all releases read these values by position.
--- So add a new value after `order`, and raise the count in `encode_task`. Name it in tests/server/tasks/shortcuts/snapshot.lua too.
+-- So add a new value after `order` in `decode_task`, and to the condition, the list and the count in `encode_task`. Name it in
+-- tests/server/tasks/shortcuts/snapshot.lua too.
 --
 -- After a hand-over, a task's record still looks held back. Its lane's record then has its entry; see `detach_holder`.
 --

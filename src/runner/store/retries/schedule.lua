@@ -61,7 +61,7 @@ local function copy_fields(task, entry, count)
   return true
 end
 
--- Ends a task instead of retrying it. The commit acknowledges its entry, and deletes it if the queue does so.
+-- Ends a task instead of retrying it. The commit acknowledges its entry, and deletes it if the queue deletes acknowledged ones.
 local function end_task(task, entry, outcome)
   endings.add({id = task.id, outcome = outcome, fields = task.fields, entry = entry, is_deleted = queue.deletes})
 end

@@ -3,7 +3,7 @@
 --#include "../includes/lists.lua"
 
 -- Returns the ids of the entries that were acknowledged but not deleted, as when a worker crashes in between. `delivered` is the
--- group's last delivered id. Returns nil if the budget is spent, since so many were probably kept on purpose.
+-- group's last delivered id. Returns nil beyond `BUDGET_ENTRIES` or `BUDGET_BYTES`, since so many were probably kept on purpose.
 local function undeleted(stream, group, delivered)
   local ids = {}
   local from = '-'
