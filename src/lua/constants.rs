@@ -69,7 +69,7 @@ constants! {
     TIMER_BUDGET_LANES: usize = 200;
     /// How many steps it takes from each end of a line to find a task's place.
     PLACE_BUDGET_STEPS: usize = 100;
-    /// How many of the first lines it samples, and how many of the permits that have been held for longest.
+    /// How many lines it samples in the order of their names, and how many of the permits that have been held for longest.
     SAMPLE_BUDGET_LINES: usize = 100;
     /// How many records it reads at once to find unfinished batches.
     SAMPLE_BUDGET_RECORDS: usize = 500;

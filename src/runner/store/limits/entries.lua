@@ -1,7 +1,6 @@
 -- The entry of an admitted task. Its first field is the message, its second the permit, and its last is `retry`.
 --#include "../includes/append.lua"
 --#include "../includes/retry_field.lua"
---#include "task_record.lua"
 
 -- Appends the task `id` with its permit, as the entry with the id `entry`. Returns the id that the entry has got.
 -- `fields` is only the message, or a list of fields and values that starts with 'payload' and the message.

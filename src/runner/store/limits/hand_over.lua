@@ -26,7 +26,8 @@ local function plan_lanes(limits, ended)
   -- The limit of the previous lane, which is usually that of the next one too.
   local limit_name, limit, prefix_when_full
   for i = 1, #stored_lanes do
-    if ended.limits[i] ~= limit_name then
+    local stored = stored_lanes[i]
+    if stored and ended.limits[i] ~= limit_name then
       limit_name = ended.limits[i]
       limit = limits.limit(limit_name)
       -- An end makes room for exactly one task only if the lane is exactly full, which it may not be after the limit has
@@ -34,7 +35,6 @@ local function plan_lanes(limits, ended)
       prefix_when_full = tail_prefix(limit.burst)
     end
 
-    local stored = stored_lanes[i]
     -- A lane that this script has loaded may have changed.
     local may_have_changed = limits.lanes[ended.lanes[i]] ~= nil
     local successor, tail

@@ -51,7 +51,9 @@ local function open_limited_endings(queue, endings, dead_keys)
       if has_run then note_run(task) end
     end
 
-    if lane_name then
+    -- A damaged permit may not name a lane.
+    local may_be_holder = has_plain_limit or (lane_name and is_lane_name(lane_name))
+    if may_be_holder then
       local at = #holder_ids + 1
       holder_ids[at] = task.id
       holder_entries[at] = task.entry

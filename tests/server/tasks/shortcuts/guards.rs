@@ -8,13 +8,15 @@ use super::{faults_of, program};
 type Guard = (&'static str, &'static str);
 
 const HAND_OVER: &[Guard] = &[
+    ("(lane_name and is_lane_name(lane_name))", "lane_name"),
     ("if stored and not may_have_changed", "if not may_have_changed"),
     ("not may_have_changed and not limit.coalescing", "not limit.coalescing"),
     ("not may_have_changed and not limit.coalescing", "not may_have_changed"),
     ("if find(stored, entry .. ' ', 1, true) ~= 1 then return nil end", ""),
     ("if not after_latest then return nil end", ""),
     ("if find(tail, prefix, 1, true) ~= 1 then return nil end", ""),
-    ("if ended.limits[i] ~= limit_name then", "if not limit_name then"),
+    ("if stored and ended.limits[i] ~= limit_name", "if ended.limits[i] ~= limit_name"),
+    ("ended.limits[i] ~= limit_name then", "not limit_name then"),
     ("if not stored then return nil end\nlocal _, _, _, _, _, after", "local _, _, _, _, _, after"),
     ("if not has_other_lanes and bytes_left > 0", "if bytes_left > 0"),
     // What it writes.

@@ -130,4 +130,23 @@ declined("the lane's record is damaged, and its task's record is lost", function
   assert(redis.call('XLEN', 'stream') == 0, 'the task has not ended')
 end)
 
+declined("a cancelled task's records are lost, and its limit's record is damaged", function()
+  queue.dispatch(SERIAL, 'a')
+  local holder = queue.fetch()[1]
+  holder.outcome = 'cancelled'
+  redis.call('DEL', 'lanes', 'tasks')
+  redis.call('HSET', 'limits', 'sync\t1', 'junk')
+  queue.finish({holder})
+  assert(redis.call('XLEN', 'stream') == 0, 'the task has not ended')
+end)
+
+declined("a cancelled task's permit is damaged", function()
+  queue.dispatch(SERIAL, 'aa')
+  local holder = queue.fetch()[1]
+  holder.outcome = 'cancelled'
+  holder.admitted_lanes = '1 0 1 junk\n'
+  queue.finish({holder})
+  assert(#queue.fetch() == 1, 'the next task is still held back')
+end)
+
 return cases.faults

@@ -94,7 +94,10 @@ local function read_data()
     data.expires[key] = redis.call('PTTL', key) >= 0 or nil
   end
 
-  for name, stored in pairs(data.limits) do data.limits[name] = cjson.decode(stored) end
+  for name, stored in pairs(data.limits) do
+    local is_intact, limit = pcall(cjson.decode, stored)
+    if is_intact then data.limits[name] = limit end
+  end
   for name, stored in pairs(data.lanes) do data.lanes[name] = decode_lane(stored) end
   for id, stored in pairs(data.tasks) do
     local has_only_fields = id:sub(-1) == ' '
