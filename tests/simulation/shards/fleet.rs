@@ -349,16 +349,21 @@ impl Fleet {
                     let number = self.instances[who].elections[name].number;
                     self.handle(&(who, Arc::clone(name), number), Input::SetCandidate(is_candidate));
                 }
-                ShardOrder::Stop => {
-                    let election = self.instances[who].elections.remove(name).expect("it was started");
-                    assert!(
-                        !election.works && election.machine.holds_no_lease(),
-                        "shard {name} is still in use"
-                    );
-                }
+                ShardOrder::Stop => self.stop_election(who, name),
             }
         }
         !orders.is_empty()
+    }
+
+    /// Ends a removed shard's election as the driver does, so that its last report is `Idle`. If the shard is added
+    /// again, the balancer would otherwise keep an earlier report that was still on its way.
+    fn stop_election(&mut self, who: usize, name: &Arc<str>) {
+        let election = &self.instances[who].elections[name];
+        assert!(!election.works && election.machine.holds_no_lease(), "shard {name} is still in use");
+        self.handle(&(who, Arc::clone(name), election.number), Input::Stop);
+
+        let election = self.instances[who].elections.remove(name).expect("it was started");
+        assert_eq!(election.machine.activity(START + self.now), ElectionActivity::Idle, "shard {name}");
     }
 
     fn start_round(&mut self, who: usize) {
