@@ -14,7 +14,8 @@ end
 -- Lets the script's next ids start at this time. `next_id` does so by itself, but has to read the clock.
 local function begin_ids(queue, micros)
   local prefix, number = id_at(micros, queue.seed)
-  queue.ids, queue.has_appended = {format = '%s%d', prefix = prefix, number = number}, false
+  queue.ids = {format = prefix .. '%d', number = number}
+  queue.has_appended = false
 end
 
 -- Takes the next id. The stream is sure to accept it once `queue.has_appended` is set.
@@ -27,7 +28,7 @@ local function next_id(queue)
   end
   local ids = queue.ids
   ids.number = ids.number + 1
-  return string.format(ids.format, ids.prefix, ids.number)
+  return string.format(ids.format, ids.number)
 end
 
 -- Appends an entry with an id from `next_id`, and these fields and values. Returns the id that it has got, or the server's
@@ -38,7 +39,7 @@ local function try_append(queue, id, ...)
     -- The stream may be ahead of the clock.
     if added.err then return id ~= '*' and string.find(added.err, 'equal or smaller', 1, true) and try_append(queue, '*', ...) or added end
     local prefix, number = string.match(added, '(%d+%-)(%d+)')
-    queue.ids = {format = '%s%.0f', prefix = prefix, number = number}
+    queue.ids = {format = prefix .. '%.0f', number = number}
   end
   queue.has_appended = true
   return added
