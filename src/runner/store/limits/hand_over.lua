@@ -21,27 +21,29 @@
 
 -- Reads the lanes, and returns the plan's `successors` and `tails`.
 local function plan_lanes(limits, ended)
+  local names, entries, limit_names = ended.lanes, ended.entries, ended.limits
   local successors, tails = {}, {}
-  local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(ended.lanes))
+  local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(names))
   -- The limit of the previous lane, which is usually that of the next one too.
-  local limit_name, limit, prefix_when_full
+  local limit_name, limit, is_full
   for i = 1, #stored_lanes do
     local stored = stored_lanes[i]
-    if stored and ended.limits[i] ~= limit_name then
-      limit_name = ended.limits[i]
+    -- A lane that this script has loaded may have changed.
+    local may_have_changed = limits.lanes[names[i]]
+    -- Both stay nil unless the ended task is the lane's holder.
+    local successor, tail
+    if stored and not may_have_changed then successor, tail = split_lane(stored, entries[i]) end
+
+    if tail and limit_names[i] ~= limit_name then
+      limit_name = limit_names[i]
       limit = limits.limit(limit_name)
       -- An end makes room for exactly one task only if the lane is exactly full, which it may not be after the limit has
       -- changed. For a concurrency limit, `burst` is the number of permits.
-      prefix_when_full = tail_prefix(limit.burst)
+      is_full = tail_test(limit.burst)
     end
 
-    -- A lane that this script has loaded may have changed.
-    local may_have_changed = limits.lanes[ended.lanes[i]] ~= nil
-    local successor, tail
-    if stored and not may_have_changed and not limit.coalescing then
-      successor, tail = split_lane(stored, ended.entries[i], prefix_when_full)
-    end
-    successors[i] = successor or ''
+    local can_hand_over = tail and is_full(tail) and not limit.coalescing
+    successors[i] = can_hand_over and successor or ''
     tails[i] = tail
   end
   return successors, tails
@@ -74,14 +76,17 @@ end
 -- the ended tasks without a hand-over to `others`.
 local function write_hand_overs(limits, ended, plan, others)
   local queue = limits.keys
+  -- A local is quicker to read than a table's field.
+  local ids, names, limit_names = ended.ids, ended.lanes, ended.limits
+  local successors, planned_fields, tails = plan.successors, plan.fields, plan.tails
   local lanes, deleted = {}, {}
   local count = 0
-  for i = 1, #ended.ids do
-    local fields = plan.fields[i]
+  for i = 1, #ids do
+    local fields = planned_fields[i]
     local has_successor = fields ~= nil
     if has_successor then
-      local name, limit = ended.lanes[i], limits.limits[ended.limits[i]]
-      local successor, next_in_line = plan.successors[i], plan.next_in_line[i]
+      local name, limit = names[i], limits.limits[limit_names[i]]
+      local successor, next_in_line = successors[i], plan.next_in_line[i]
       -- Only the first id needs the check that the stream will accept it.
       local entry = count == 0 and limits.entry_id() or next_id(queue)
       if plan.is_large[i] then
@@ -92,15 +97,15 @@ local function write_hand_overs(limits, ended, plan, others)
 
       count = count + 1
       lanes[2 * count - 1] = name
-      lanes[2 * count] = join_lane(entry, next_in_line, successor, plan.tails[i])
-      deleted[#deleted + 1] = ended.ids[i]
+      lanes[2 * count] = join_lane(entry, next_in_line, successor, tails[i])
+      deleted[#deleted + 1] = ids[i]
 
       -- The limits' commit saves these. False takes the lane out of `limit-held`, which lists the lanes that have a line.
       if not next_in_line then limits.held[name] = false end
       limit.waiting = limit.waiting - 1
       limit.users = limit.users - 1
     else
-      others[#others + 1] = ended.ids[i]
+      others[#others + 1] = ids[i]
     end
   end
   call_in_parts('HSET', queue.lanes, lanes)

@@ -130,11 +130,8 @@ local function place_in_lane(stored) return string.match(stored, '^' .. string.r
 -- The next three functions let hand_over.lua change the front of a record without a pattern, which takes much longer.
 -- The *tail* of a record is the part from `admitted` on.
 
--- The text with which the tail starts if this many permits are taken.
-local function tail_prefix(admitted) return admitted .. ' ' end
-
--- Returns a stored lane's `first` and its tail. Nil unless the lane has this `entry`, and its tail starts with this prefix.
-local function split_lane(stored, entry, prefix)
+-- Returns a stored lane's `first` and its tail. Nil unless the lane has this `entry`.
+local function split_lane(stored, entry)
   local find, sub = string.find, string.sub
   if find(stored, entry .. ' ', 1, true) ~= 1 then return nil end
 
@@ -142,10 +139,13 @@ local function split_lane(stored, entry, prefix)
   local after_first = find(stored, ' ', after_entry + 1, true)
   local after_latest = after_first and find(stored, ' ', after_first + 1, true)
   if not after_latest then return nil end
+  return sub(stored, after_entry + 1, after_first - 1), sub(stored, after_latest + 1)
+end
 
-  local tail = sub(stored, after_latest + 1)
-  if find(tail, prefix, 1, true) ~= 1 then return nil end
-  return sub(stored, after_entry + 1, after_first - 1), tail
+-- Returns a function that tells from a lane's tail whether exactly this many permits are taken.
+local function tail_test(admitted)
+  local find, prefix = string.find, admitted .. ' '
+  return function(tail) return find(tail, prefix, 1, true) == 1 end
 end
 
 -- The record with these first three values, and a tail from `split_lane`.

@@ -140,6 +140,16 @@ declined("a cancelled task's records are lost, and its limit's record is damaged
   assert(redis.call('XLEN', 'stream') == 0, 'the task has not ended')
 end)
 
+declined("a cancelled task is not the holder, its record is lost, and its limit's record is damaged", function()
+  local ids = queue.dispatch(TWO_AT_ONCE, 'aa')
+  local first = queue.fetch()[1]
+  first.outcome = 'cancelled'
+  redis.call('HDEL', 'tasks', ids[1])
+  redis.call('HSET', 'limits', 'sync\t1', 'junk')
+  queue.finish({first})
+  assert(redis.call('XLEN', 'stream') == 1, 'the task has not ended')
+end)
+
 declined("a cancelled task's permit is damaged", function()
   queue.dispatch(SERIAL, 'aa')
   local holder = queue.fetch()[1]
