@@ -355,8 +355,8 @@ impl Fleet {
         !orders.is_empty()
     }
 
-    /// Ends a removed shard's election as the driver does, so that its last report is `Idle`. If the shard is added
-    /// again, the balancer would otherwise keep an earlier report that was still on its way.
+    /// Stops a removed shard's election as the driver does, so that its last report is `Idle`. Otherwise, if the shard
+    /// is added again, the balancer could keep a stale report from the old election.
     fn stop_election(&mut self, who: usize, name: &Arc<str>) {
         let election = &self.instances[who].elections[name];
         assert!(!election.works && election.machine.holds_no_lease(), "shard {name} is still in use");

@@ -35,3 +35,23 @@ fn a_shard_that_steps_down_without_a_pause_contends_without_jitter() {
     scene.at(100, step_down(0), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
     scene.answer(110, Ok(Answer::Released), &["done", "acquire attempt 2 floor 7 by 610"]);
 }
+
+/// The balancer forgets a removed shard that is not active. If it were added again, its old election could release the
+/// lease of the new one.
+#[test]
+fn a_shard_stays_active_while_a_raise_of_the_floor_would_delay_its_stop() {
+    let mut scene = Scene::of(SHARD, TIMING, 0.0);
+    let activity = |scene: &Scene| scene.machine.activity(Instant::from_millis(scene.now));
+    scene.at(0, Input::SetCandidate(true), &["acquire attempt 1 floor 0 by 500"]);
+    scene.at(10, Input::FenceAhead { highest: 50 }, &[]).at(
+        20,
+        Input::SetCandidate(false),
+        &["shorten to 520"],
+    );
+    scene.answer(500, unknown(), &["failed acquire: oh", "raise to 50 by 1000"]);
+    assert_eq!(activity(&scene), ElectionActivity::Contending);
+
+    scene.answer(510, Ok(Answer::Recorded), &["release 0 by 1010"]);
+    scene.answer(520, Ok(Answer::Vacant), &["done"]);
+    assert_eq!(activity(&scene), ElectionActivity::Idle);
+}
