@@ -7,7 +7,8 @@
 //! string or comment may therefore span lines.
 //!
 //! Redis also runs every definition on every call, so a script loses the functions that it never names. Such a definition
-//! starts with an unindented `local function`, and ends on that line or with the next unindented `end`.
+//! starts with an unindented `local function`, and ends on that line or with the next unindented `end`. Most
+//! definitions of one line are lost too, since `inline.rs` replaces their calls.
 //!
 //! A script's *fast path* is its code before its last group of unindented includes. Functions that it does not need are defined
 //! after it, so it must not declare a name that they use.
@@ -16,6 +17,8 @@
 //! This also keeps a script below Lua's limit of 200 local names.
 
 use std::collections::{BTreeMap, BTreeSet};
+
+use super::inline::inline_accessors;
 
 /// The text of each file, by its path with `/` as the separator.
 pub(crate) type Files = BTreeMap<String, String>;
@@ -99,7 +102,9 @@ impl Assembly<'_> {
     }
 
     fn text(&self) -> String {
-        let (fast_path, rest) = self.lines.split_at(self.fast_path_end);
+        let lines = inline_accessors(&self.lines);
+        let lines: Vec<_> = lines.iter().map(String::as_str).collect();
+        let (fast_path, rest) = lines.split_at(self.fast_path_end);
         let (fast_path, postponed) = split_off_unused_functions(fast_path);
         let (rest, _) = split_off_unused_functions(&[&postponed, rest].concat());
         let blocks = split_into_blocks(&rest);

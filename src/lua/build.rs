@@ -2,6 +2,7 @@
 
 mod assemble;
 mod constants;
+mod inline;
 
 use std::error::Error;
 use std::path::Path;

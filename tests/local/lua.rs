@@ -2,6 +2,8 @@
 
 #[path = "../../src/lua/assemble.rs"]
 mod assemble;
+#[path = "../../src/lua/inline.rs"]
+mod inline;
 
 use std::fs;
 use std::path::Path;
@@ -75,7 +77,9 @@ fn a_mistake_in_a_source_names_its_file() {
 fn luacheck_accepts_every_script_as_assembled() {
     let Some(luacheck) = luacheck() else { return };
     // A script may leave a constant of an include unused (211, 231), and include files after naming its inputs (431).
-    let options = "--quiet --std lua51 --no-max-line-length --ignore 211 231 431/queue 431/lease 431/term_key 431/caller 431/holder \
+    // An inlined comparison may be negated (581).
+    let options = "--quiet --std lua51 --no-max-line-length --ignore 211 231 581 \
+                   431/queue 431/lease 431/term_key 431/caller 431/holder \
                    --read-globals redis cjson cmsgpack KEYS ARGV --";
     let all = lua_files(Path::new(ASSEMBLED));
     assert!(!all.is_empty(), "no scripts in {ASSEMBLED}");
@@ -120,6 +124,54 @@ fn a_part_defines_the_functions_that_only_it_needs() {
                   return (function(x)\nopen_inner(of_both)\nend\n)(...)\nend\n\
                   shared(open_outer)\n";
     assert_eq!(assemble_all(&files(&[("script.lua", source)])), Ok(files(&[("script.lua", script)])));
+}
+
+/// Assembles a script that has these definitions, and then this line.
+fn inlined(definitions: &str, line: &str) -> String {
+    let sources = files(&[("script.lua", &format!("{definitions}\n{line}"))]);
+    assemble_all(&sources).expect("the source is valid")["script.lua"].trim_end().to_owned()
+}
+
+#[test]
+fn a_call_of_an_accessor_becomes_its_expression() {
+    let accessors = "local function join(a, b) return a .. ' a\\' b ' .. b.a end\n\
+                     local function parse(a) return string.match(a, '(.), (.)') end\n\
+                     local function is_short(a) return #join(a, a) < 10 end";
+    for (line, expected) in [
+        ("x = not join(b, a.b)", "x = not (b .. ' a\\' b ' .. a.b.a)"),
+        ("x, y = parse(z)", "x, y = string.match(z, '(.), (.)')"),
+        ("f(is_short(x), 1)", "f((#(x .. ' a\\' b ' .. x.a) < 10), 1)"),
+    ] {
+        assert_eq!(inlined(accessors, line), expected);
+    }
+}
+
+#[test]
+fn a_use_of_an_accessor_stays_if_replacing_it_could_change_its_meaning() {
+    let accessor = "local function add(a, b) return a + b end";
+    for line in [
+        "x = add(next_id(), b)",
+        "x = add(a or b, b)",
+        "x = add(a, ...)",
+        "x = add(a)",
+        "x = pcall(add, a, b)",
+        "x = counts.add(a, b)",
+        "x = counts:add(a, b)",
+        "x = 'add(a, b)'",
+        "do local function add(a, b) end end",
+    ] {
+        assert_eq!(inlined(accessor, line), format!("{accessor}\n{line}"));
+    }
+}
+
+#[test]
+fn a_function_is_no_accessor_if_its_expression_could_mean_something_else_at_a_call() {
+    for expression in
+        ["a, 1", "a + LIMIT", "a..b", "redis.call('GET', a)", "{a = a}", "a:a()", "function() end"]
+    {
+        let function = format!("local function f(a) return {expression} end");
+        assert_eq!(inlined(&function, "x = f(y)"), format!("{function}\nx = f(y)"));
+    }
 }
 
 struct Source {

@@ -5,7 +5,7 @@
 -- The `ended` tasks and the `plan` are both tables of lists, with one position for each task. A table for each task would take
 -- too long. `ended` has the tasks' `ids` and `entries`, and the names of their `lanes` and `limits`. The plan has:
 --   successors       the successor's id, or '' if the lane needs the rules
---   tails            the tail of the lane's record
+--   tails            the tail of the lane's record, or nil if the task is not its holder
 --   fields           the successor's fields as its record has them, or nil if there is no hand-over
 --   is_large         whether those fields are stored apart
 --   next_in_line     the id of the task behind the successor, if any
@@ -21,28 +21,30 @@
 
 -- Reads the lanes, and returns the plan's `successors` and `tails`.
 local function plan_lanes(limits, ended)
-  local names, entries, limit_names = ended.lanes, ended.entries, ended.limits
+  -- A local is quicker to read than a table's field.
+  local lane_names, entries, limit_names = ended.lanes, ended.entries, ended.limits
   local successors, tails = {}, {}
-  local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(names))
+  local stored_lanes = redis.call('HMGET', limits.keys.lanes, unpack(lane_names))
   -- The limit of the previous lane, which is usually that of the next one too.
-  local limit_name, limit, is_full
+  local limit_name, limit, prefix_when_full
   for i = 1, #stored_lanes do
     local stored = stored_lanes[i]
-    -- A lane that this script has loaded may have changed.
-    local may_have_changed = limits.lanes[names[i]]
-    -- Both stay nil unless the ended task is the lane's holder.
+    -- If this script has loaded the lane, its stored record may be out of date.
+    local may_have_changed = limits.lanes[lane_names[i]]
+    -- Both stay nil unless the stored lane is current, and names the ended task's entry.
     local successor, tail
     if stored and not may_have_changed then successor, tail = split_lane(stored, entries[i]) end
 
+    -- Only a holder's limit is loaded, so that a damaged limit does not keep other tasks from ending.
     if tail and limit_names[i] ~= limit_name then
       limit_name = limit_names[i]
       limit = limits.limit(limit_name)
       -- An end makes room for exactly one task only if the lane is exactly full, which it may not be after the limit has
       -- changed. For a concurrency limit, `burst` is the number of permits.
-      is_full = tail_test(limit.burst)
+      prefix_when_full = tail_prefix(limit.burst)
     end
 
-    local can_hand_over = tail and is_full(tail) and not limit.coalescing
+    local can_hand_over = tail and has_prefix(tail, prefix_when_full) and not limit.coalescing
     successors[i] = can_hand_over and successor or ''
     tails[i] = tail
   end
@@ -76,17 +78,15 @@ end
 -- the ended tasks without a hand-over to `others`.
 local function write_hand_overs(limits, ended, plan, others)
   local queue = limits.keys
-  -- A local is quicker to read than a table's field.
-  local ids, names, limit_names = ended.ids, ended.lanes, ended.limits
+  local ids, lane_names, limit_names = ended.ids, ended.lanes, ended.limits
   local successors, planned_fields, tails = plan.successors, plan.fields, plan.tails
   local lanes, deleted = {}, {}
   local count = 0
   for i = 1, #ids do
     local fields = planned_fields[i]
-    local has_successor = fields ~= nil
-    if has_successor then
-      local name, limit = names[i], limits.limits[limit_names[i]]
-      local successor, next_in_line = successors[i], plan.next_in_line[i]
+    if fields then
+      local name, limit = lane_names[i], limits.limits[limit_names[i]]
+      local successor, next_in_line, tail = successors[i], plan.next_in_line[i], tails[i]
       -- Only the first id needs the check that the stream will accept it.
       local entry = count == 0 and limits.entry_id() or next_id(queue)
       if plan.is_large[i] then
@@ -97,7 +97,7 @@ local function write_hand_overs(limits, ended, plan, others)
 
       count = count + 1
       lanes[2 * count - 1] = name
-      lanes[2 * count] = join_lane(entry, next_in_line, successor, tails[i])
+      lanes[2 * count] = join_lane(entry, next_in_line, successor, tail)
       deleted[#deleted + 1] = ids[i]
 
       -- The limits' commit saves these. False takes the lane out of `limit-held`, which lists the lanes that have a line.

@@ -127,26 +127,25 @@ end
 -- The `place` in a stored lane, which is its eleventh value. Nil if it has none.
 local function place_in_lane(stored) return string.match(stored, '^' .. string.rep('%S* ', 10) .. '(%d+%-%d+)') end
 
--- The next three functions let hand_over.lua change the front of a record without a pattern, which takes much longer.
+-- The functions below let hand_over.lua change the front of a record without a pattern, which takes much longer.
 -- The *tail* of a record is the part from `admitted` on.
 
--- Returns a stored lane's `first` and its tail. Nil unless the lane has this `entry`.
+-- Returns a stored lane's `first` and its tail. Nil if the lane names another entry, or its record is truncated.
 local function split_lane(stored, entry)
   local find, sub = string.find, string.sub
-  if find(stored, entry .. ' ', 1, true) ~= 1 then return nil end
+  local after_entry = find(stored, ' ', 1, true)
+  if not after_entry or sub(stored, 1, after_entry - 1) ~= entry then return nil end
 
-  local after_entry = #entry + 1
   local after_first = find(stored, ' ', after_entry + 1, true)
   local after_latest = after_first and find(stored, ' ', after_first + 1, true)
   if not after_latest then return nil end
   return sub(stored, after_entry + 1, after_first - 1), sub(stored, after_latest + 1)
 end
 
--- Returns a function that tells from a lane's tail whether exactly this many permits are taken.
-local function tail_test(admitted)
-  local find, prefix = string.find, admitted .. ' '
-  return function(tail) return find(tail, prefix, 1, true) == 1 end
-end
+-- The text with which the tail starts if this many permits are taken.
+local function tail_prefix(admitted) return admitted .. ' ' end
+
+local function has_prefix(tail, prefix) return string.find(tail, prefix, 1, true) == 1 end
 
 -- The record with these first three values, and a tail from `split_lane`.
 local function join_lane(entry, first, latest, tail) return entry .. ' ' .. (first or '') .. ' ' .. latest .. ' ' .. tail end

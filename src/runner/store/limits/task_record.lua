@@ -27,7 +27,7 @@
 local INLINE_BYTES = 1024
 
 -- Whether the task is outside the stream, so that only the limits have it. It stays so until the commit that admits it.
-local function is_held_back(task) return task.fields ~= nil end
+local function is_held_back(task) return task.fields and true or false end
 
 -- The name of the first lane that a task has not passed. A held-back task waits in its line.
 local function next_lane(task) return task.lanes[task.passed + 1] end

@@ -51,7 +51,7 @@ local function open_limited_endings(queue, endings, dead_keys)
       if has_run then note_run(task) end
     end
 
-    -- A damaged permit may not name a lane.
+    -- The lane's name comes from the task's permit, which may be damaged. The rules need only the task's id.
     local may_be_holder = has_plain_limit or (lane_name and is_lane_name(lane_name))
     if may_be_holder then
       local at = #holder_ids + 1

@@ -35,7 +35,7 @@ local function count_dropped(history, outcome, name, now, count)
   local stored = redis.call('HGET', history, field)
   local start, numbers, older = split_steps(stored, now, '^ (%d+)$')
   local total = (numbers[1] or 0) + count
-  redis.call('HSET', history, field, string.format('%s %.0f', start, total) .. older)
+  redis.call('HSET', history, field, start .. ' ' .. digits(total) .. older)
   -- A producer may have created the history.
   if not stored then redis.call('PEXPIRE', history, '86400000') end
 end

@@ -4,26 +4,28 @@ use harness::rounds;
 
 use super::{faults_of, program};
 
-/// Code with a guard, and the same code without it. Assembled scripts have no indentation.
+/// Code with a guard, and the same code without it. Assembled scripts have no indentation, and their
+/// accessors are inlined.
 type Guard = (&'static str, &'static str);
 
 const HAND_OVER: &[Guard] = &[
-    ("(lane_name and is_lane_name(lane_name))", "lane_name"),
+    ("or (lane_name and (string.find(", "or (lane_name or (string.find("),
     ("if stored and not may_have_changed", "if not may_have_changed"),
     ("if stored and not may_have_changed", "if stored"),
-    ("is_full(tail) and not limit.coalescing", "not limit.coalescing"),
-    ("is_full(tail) and not limit.coalescing", "is_full(tail)"),
-    ("can_hand_over = tail and is_full", "can_hand_over = is_full"),
-    ("if find(stored, entry .. ' ', 1, true) ~= 1 then return nil end", ""),
+    ("can_hand_over = tail and", "can_hand_over ="),
+    ("(string.find(tail, prefix_when_full, 1, true) == 1)", "true"),
+    ("== 1) and not limit.coalescing", "== 1)"),
+    ("if not after_entry or sub(", "if sub("),
+    ("or sub(stored, 1, after_entry - 1) ~= entry", ""),
     ("if not after_latest then return nil end", ""),
     ("if tail and limit_names[i] ~= limit_name", "if stored and limit_names[i] ~= limit_name"),
     ("limit_names[i] ~= limit_name then", "not limit_name then"),
     ("if not stored then return nil end\nlocal _, _, _, _, _, after", "local _, _, _, _, _, after"),
     ("if not has_other_lanes and bytes_left > 0", "if bytes_left > 0"),
     // What it writes.
-    ("if has_successor then", "if true then"),
+    ("if fields then\nlocal name, limit", "if true then\nlocal name, limit"),
     ("count == 0 and limits.entry_id() or next_id(queue)", "next_id(queue)"),
-    ("if is_stored_apart(fields) then\nplan.is_large", "if false then\nplan.is_large"),
+    ("plan.is_large[i] = true", ""),
     ("if not next_in_line then limits.held", "if true then limits.held"),
 ];
 
@@ -49,24 +51,24 @@ const SWAP: &[Guard] = &[
     ),
     ("has_rule(stored_limit or '', rule)", "has_rule(stored_limit, rule)"),
     // The old task, wherever it is.
-    ("then return is_plain_message(fields) end", "then return true end"),
-    ("is_plain_message(message) and has_first_retry_field", "has_first_retry_field"),
-    ("has_first_retry_field(fields, id) and tag_of", "tag_of"),
-    ("has_first_retry_field(fields, id) and tag_of(fields) == ''", "has_first_retry_field(fields, id)"),
+    ("then return (string.sub(fields, 1, 15)", "then return true or (string.sub(fields, 1, 15)"),
+    ("return (string.sub(message, 1, 15) ==", "return (true or string.sub(message, 1, 15) =="),
+    ("(fields[#fields] == (id .. ' 0 ')) and tag_of", "tag_of"),
+    ("' 0 ')) and tag_of(fields) == ''", "' 0 '))"),
     // An old task in the line.
-    ("if has_line(lane) then\nif not can_swap_in_line", "if false then\nif not can_swap_in_line"),
+    ("then\nif not can_swap_in_line", "and false then\nif not can_swap_in_line"),
     ("if not can_swap_in_line(queue, lane, fields, plan.now) then return nil end", ""),
     ("if lane.first ~= lane.last then return false end", ""),
     ("if size_of(new_fields) > INLINE_BYTES then return false end", ""),
-    ("not old_fields or is_stored_apart", "is_stored_apart"),
-    ("is_stored_apart(old_fields) or has_other_lanes", "has_other_lanes"),
-    ("is_stored_apart(old_fields) or has_other_lanes", "is_stored_apart(old_fields)"),
+    ("if not old_fields or", "if"),
+    ("(type(old_fields) == 'number') or", ""),
+    ("or has_other_lanes then return false", "then return false"),
     ("if not ends_without_effects(lane.first, old_fields) then return false end", ""),
     ("return lane.admitted > 0 or lane.timer > now", "return true"),
     // An old task in the stream.
     ("if not entry then return nil end\nreturn {lane", "return {lane"),
     ("value_of(groups[i], 'name') == queue.group then return (", "true then return ("),
-    ("if not has_holder(lane) then entry = entry_in_task", "if true then entry = entry_in_task"),
+    ("then entry = entry_in_task", "or true then entry = entry_in_task"),
     ("if groups.err then return nil end", ""),
     ("if not plan.delivered then return nil end", ""),
     ("lane.admitted ~= 1 or not lane.latest", "not lane.latest"),
@@ -74,25 +76,22 @@ const SWAP: &[Guard] = &[
     ("if not is_before_its_turn then return nil end", ""),
     ("is_before(delivered, lane.place or entry)", "is_before(delivered, entry)"),
     ("if not stored then return nil end\nlocal fields = stored[2]", "local fields = stored[2]"),
-    ("if not has_permit(fields, pack_single_permit(entry, ONE_AT_A_TIME, name)) then return nil end", ""),
+    ("if not has_permit(", "if false and not has_permit("),
     ("if not ends_without_effects(lane.latest, fields) then return nil end", ""),
     // The checks before the first write.
     ("redis.call('HSET', queue.lanes, last_swap.name, last_swap.stored)", ""),
     ("last_swap.stored)\ncheck_access(queue.tasks, 'HDEL')", "last_swap.stored)"),
     ("check_access(queue.stream, 'XDEL')\nfor _, swap", "for _, swap"),
     ("check_access(queue.checks, 'ZADD', 'ZREM')", ""),
-    ("swap.is_in_stream and not has_holder(swap.lane)", "swap.is_in_stream"),
-    ("swap.is_in_stream and not has_holder(swap.lane)", "not has_holder(swap.lane)"),
+    ("swap.is_in_stream and not (swap.lane.entry ~= false)", "swap.is_in_stream"),
+    ("moves_check = swap.is_in_stream and", "moves_check ="),
     // What it writes.
     ("if added == id then return id end", "if true then return id end"),
-    (
-        "if not has_holder(lane) then\nredis.call('ZADD', queue.checks",
-        "if true then\nredis.call('ZADD', queue.checks",
-    ),
+    ("then\nredis.call('ZADD', queue.checks", "or true then\nredis.call('ZADD', queue.checks"),
     ("if may_be_indexed then", "if true then"),
     ("may_be_indexed then redis.pcall", "may_be_indexed then redis.call"),
     ("lane.place = lane.place or swap.entry", "lane.place = swap.entry"),
-    ("if not is_debouncing(lane) then lane.held_since", "if true then lane.held_since"),
+    ("(lane.quiet_until ~= nil) then lane.held_since", "false then lane.held_since"),
     ("if i == 1 or i == #tasks then", "if i == 1 then"),
     ("if i == 1 or i == #tasks then", "if i == #tasks then"),
     (

@@ -121,12 +121,21 @@ declined("the next task's record is lost", function()
   queue.finish(queue.fetch())
 end)
 
-declined("the lane's record is damaged, and its task's record is lost", function()
-  queue.dispatch(SERIAL, 'a')
-  local holder = queue.fetch()[1]
-  redis.call('HSET', 'lanes', 'sync\t1"a"', holder.entry .. ' junk')
-  redis.call('DEL', 'tasks')
-  queue.finish({holder})
+for _, rest in ipairs({'', ' junk'}) do
+  declined("the lane's record has only its entry and '" .. rest .. "', and its task's record is lost", function()
+    queue.dispatch(SERIAL, 'a')
+    local holder = queue.fetch()[1]
+    redis.call('HSET', 'lanes', 'sync\t1"a"', holder.entry .. rest)
+    redis.call('DEL', 'tasks')
+    queue.finish({holder})
+    assert(redis.call('XLEN', 'stream') == 0, 'the task has not ended')
+  end)
+end
+
+declined("the next task's record has false for its fields", function()
+  local ids = queue.dispatch(SERIAL, 'aa')
+  redis.call('HSET', 'tasks', ids[2], cmsgpack.pack(false, false, 0, nil, nil, nil, false, 'sync\t1"a"'))
+  queue.finish(queue.fetch())
   assert(redis.call('XLEN', 'stream') == 0, 'the task has not ended')
 end)
 
