@@ -223,6 +223,7 @@ fn workflow_steps(
         job.queue = if job.lock().is_some() { parent.queue } else { job.queue };
         WorkflowStep::Follow(parent.number, verdict, job)
     });
+    let recent = model.batches.len().checked_sub(random.random_range(1..=3));
     let steps = [
         (8, open.is_none().then_some(WorkflowStep::Open)),
         // It is chance whether the leader still searches for a member that is added to a cancelled batch.
@@ -233,7 +234,7 @@ fn workflow_steps(
                 .map(|(batch, job)| WorkflowStep::Add(batch, job)),
         ),
         (3, open.filter(|batch| model.can_predict_seal(*batch)).map(WorkflowStep::Seal)),
-        (2, model.batches.len().checked_sub(random.random_range(1..=3)).map(WorkflowStep::Cancel)),
+        (2, recent.filter(|batch| model.can_predict_cancel(*batch)).map(WorkflowStep::Cancel)),
         (6, running.map(|job| WorkflowStep::Save(job.number, random.random()))),
         (8, follow),
     ];

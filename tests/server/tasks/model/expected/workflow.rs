@@ -62,6 +62,15 @@ impl Model {
         self.batches[batch].members.iter().all(|member| self.can_predict(&self.tasks[*member].job))
     }
 
+    /// The leader ends a killed instance's task only once another instance has handed it back. In a paused queue, it is
+    /// chance whether that happened before the queue's last instance stopped.
+    pub(crate) fn can_predict_cancel(&self, batch: usize) -> bool {
+        let has_instance = |queue| self.instances.values().any(|version| version.serves(queue));
+        let may_be_handed_back = |task: &ModelTask| task.state == State::Orphaned && task.met_pause;
+        let mut members = self.tasks.iter().filter(|task| task.flow.batch == Some(batch));
+        members.all(|task| !may_be_handed_back(task) || has_instance(task.job.queue))
+    }
+
     fn follow(&mut self, task: usize, verdict: Verdict, job: &Job) {
         self.finish(task, verdict);
         let TaskFlow { has_succeeded, batch, .. } = self.tasks[task].flow;
