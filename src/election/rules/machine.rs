@@ -181,8 +181,8 @@ impl Machine {
     pub(crate) fn activity(&self, now: Instant) -> ElectionActivity {
         match &self.phase {
             Phase::Following(_) if self.requests.is_acquiring() => ElectionActivity::Contending,
-            // A stop would wait for the raise. Meanwhile the balancer must not start another election for this shard.
-            Phase::Following(_) if self.floor.is_being_raised() => ElectionActivity::Contending,
+            // A release may still be due, so the balancer must not forget this shard yet.
+            Phase::Following(following) if following.may_have_won => ElectionActivity::Contending,
             Phase::Following(_) => self.candidacy.activity(now),
             Phase::Leading(_) => ElectionActivity::Holding,
             Phase::Releasing(releasing) => releasing.activity(),

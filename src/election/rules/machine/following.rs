@@ -30,7 +30,7 @@ pub(super) struct Following {
     /// When to send the next attempt or look.
     ask_at: Instant,
     /// An attempt was not answered, and may have won the lease.
-    may_have_won: bool,
+    pub(super) may_have_won: bool,
     meanwhile: Meanwhile,
 }
 

@@ -135,6 +135,7 @@ pub(crate) enum ElectionActivity {
     /// It is not a candidate, and holds nothing.
     #[default]
     Idle,
+    /// It is a candidate, or one of its attempts may have won.
     Contending,
     /// It leads, or its term has ended and the lease is not released yet.
     Holding,

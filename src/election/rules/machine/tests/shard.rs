@@ -39,7 +39,7 @@ fn a_shard_that_steps_down_without_a_pause_contends_without_jitter() {
 /// The balancer forgets a removed shard that is not active. If it were added again, its old election could release the
 /// lease of the new one.
 #[test]
-fn a_shard_stays_active_while_a_raise_of_the_floor_would_delay_its_stop() {
+fn a_shard_stays_active_until_it_has_released_what_it_may_have_won() {
     let mut scene = Scene::of(SHARD, TIMING, 0.0);
     let activity = |scene: &Scene| scene.machine.activity(Instant::from_millis(scene.now));
     scene.at(0, Input::SetCandidate(true), &["acquire attempt 1 floor 0 by 500"]);
