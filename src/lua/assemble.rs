@@ -8,7 +8,7 @@
 //!
 //! Redis also runs every definition on every call, so a script loses the functions that it never names. Such a definition
 //! starts with an unindented `local function`, and ends on that line or with the next unindented `end`. Most
-//! definitions of one line are lost too, since `inline.rs` replaces their calls.
+//! one-line functions are dropped too, because `inline.rs` replaces their calls.
 //!
 //! A script's *fast path* is its code before its last group of unindented includes. Functions that it does not need are defined
 //! after it, so it must not declare a name that they use.
@@ -25,16 +25,20 @@ pub(crate) type Files = BTreeMap<String, String>;
 
 /// Assembles every script among these files.
 pub(crate) fn assemble_all(files: &Files) -> Result<Files, String> {
-    let (mut assembled, mut included) = (Files::new(), BTreeSet::new());
+    let (mut assemblies, mut included) = (Vec::new(), BTreeSet::new());
     for path in files.keys() {
         let mut script =
             Assembly { files, lines: Vec::new(), fast_path_end: 0, open: Vec::new(), done: BTreeSet::new() };
         script.append(path)?;
-        assembled.insert(path.clone(), script.text());
         script.done.remove(path);
-        included.extend(script.done);
+        included.append(&mut script.done);
+        assemblies.push((path, script));
     }
-    assembled.retain(|path, _| !included.contains(path));
+
+    let mut assembled = Files::new();
+    for (path, script) in assemblies.iter().filter(|(path, _)| !included.contains(*path)) {
+        assembled.insert((*path).clone(), script.text().map_err(|error| format!("{path}: {error}"))?);
+    }
     Ok(assembled)
 }
 
@@ -101,14 +105,14 @@ impl Assembly<'_> {
         Ok(())
     }
 
-    fn text(&self) -> String {
-        let lines = inline_accessors(&self.lines);
+    fn text(&self) -> Result<String, String> {
+        let lines = inline_accessors(&self.lines)?;
         let lines: Vec<_> = lines.iter().map(String::as_str).collect();
         let (fast_path, rest) = lines.split_at(self.fast_path_end);
         let (fast_path, postponed) = split_off_unused_functions(fast_path);
         let (rest, _) = split_off_unused_functions(&[&postponed, rest].concat());
         let blocks = split_into_blocks(&rest);
-        join_lines(&fast_path) + &text_within(None, &blocks, &enclosing_parts(&blocks))
+        Ok(join_lines(&fast_path) + &text_within(None, &blocks, &enclosing_parts(&blocks)))
     }
 }
 

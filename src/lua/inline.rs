@@ -4,23 +4,43 @@
 //! the owner of a layout name its parts at no cost.
 //!
 //! An *accessor* is an unindented line `local function NAME(PARAMETERS) return EXPRESSION end`, whose expression has one value
-//! and names only its parameters and [`KNOWN_WORDS`]. So it changes nothing, and means the same everywhere. A call is replaced
-//! only if each argument is a name, a field or a number, which can be read twice or not at all.
+//! and names only its parameters, [`KEYWORDS`] and [`LIBRARIES`]. So it means the same everywhere. A call is replaced only if
+//! each argument is a name, a field or a number, since the expression may evaluate it twice or not at all.
 
-/// The keywords and libraries that an accessor may use. No script may give these names another meaning.
-const KNOWN_WORDS: [&str; 10] =
-    ["and", "or", "not", "nil", "true", "false", "type", "string", "math", "cmsgpack"];
+const KEYWORDS: [&str; 6] = ["and", "or", "not", "nil", "true", "false"];
+const LIBRARIES: [&str; 4] = ["type", "string", "math", "cmsgpack"];
 
 /// Returns the same lines, with the calls of accessors replaced. The definitions stay, for any other uses.
-pub(crate) fn inline_accessors(lines: &[&str]) -> Vec<String> {
+pub(crate) fn inline_accessors(lines: &[&str]) -> Result<Vec<String>, String> {
     let mut accessors = Vec::new();
     let mut inlined = Vec::new();
     for line in lines {
+        if let Some(name) = redefined_name(line, &accessors) {
+            return Err(format!(
+                "`{name}` must keep its meaning, but may get another in: {}",
+                line.trim_start()
+            ));
+        }
         let line = inline_calls(line, &accessors);
         accessors.extend(Accessor::parse(&line));
         inlined.push(line);
     }
-    inlined
+    Ok(inlined)
+}
+
+/// The name of an accessor or a library, if this line may declare it again.
+fn redefined_name<'a>(line: &'a str, accessors: &[Accessor]) -> Option<&'a str> {
+    let function = line.trim_start().strip_prefix("local function ").and_then(first_token);
+    let is_accessor = |name: &str| accessors.iter().any(|accessor| accessor.name == name);
+    if let Some(name) = function.filter(|name| is_accessor(name) || LIBRARIES.contains(name)) {
+        return Some(name);
+    }
+
+    // A proper use of a library is a call, or one token such as `string.find`.
+    LIBRARIES.into_iter().filter(|library| line.contains(library)).find(|library| {
+        let next_tokens = tokens(line).skip(1).chain([""]);
+        tokens(line).zip(next_tokens).any(|(token, next)| token == *library && next != "(")
+    })
 }
 
 fn inline_calls(line: &str, accessors: &[Accessor]) -> String {
@@ -28,7 +48,7 @@ fn inline_calls(line: &str, accessors: &[Accessor]) -> String {
     let mut rest = line;
     while let Some(token) = first_token(rest) {
         rest = &rest[token.len()..];
-        let is_call = rest.starts_with('(') && !inlined.ends_with("function ") && !inlined.ends_with(':');
+        let is_call = rest.starts_with('(') && !inlined.ends_with(':');
         let accessor = if is_call { accessors.iter().find(|accessor| accessor.name == token) } else { None };
         match accessor.and_then(|accessor| accessor.expand(rest)) {
             Some((expansion, after_call)) => {
@@ -44,7 +64,7 @@ fn inline_calls(line: &str, accessors: &[Accessor]) -> String {
 struct Accessor {
     name: String,
     parameters: Vec<String>,
-    /// In parentheses if it has an operator.
+    /// In parentheses, unless it is a plain name or call.
     expression: String,
 }
 
@@ -54,7 +74,7 @@ impl Accessor {
         let (name, rest) = line.strip_prefix("local function ")?.split_once('(')?;
         let (parameters, expression) = rest.strip_suffix(" end")?.split_once(") return ")?;
         let parameters: Vec<_> = parameters.split(", ").map(str::to_owned).collect();
-        if !parameters.iter().all(|parameter| is_path(parameter)) {
+        if !parameters.iter().all(|parameter| is_name_or_number(parameter)) {
             return None;
         }
 
@@ -67,8 +87,8 @@ impl Accessor {
                 // Several values, a table's keys and a method's name would each need a rule of their own.
                 "," if depth == 0 => return None,
                 "{" | ":" => return None,
-                _ if !is_known(token, &parameters) => return None,
-                _ => has_operator |= depth == 0 && !is_path(token),
+                _ if !is_allowed_in_accessor(token, &parameters) => return None,
+                _ => has_operator |= depth == 0 && !is_name_or_number(token),
             }
         }
         // A plain call gets no parentheses, since they would drop all its results but the first.
@@ -81,7 +101,9 @@ impl Accessor {
     fn expand<'a>(&self, text: &'a str) -> Option<(String, &'a str)> {
         let (arguments, after_call) = text.strip_prefix('(')?.split_once(')')?;
         let arguments: Vec<_> = arguments.split(", ").collect();
-        if arguments.len() != self.parameters.len() || !arguments.iter().all(|argument| is_path(argument)) {
+        if arguments.len() != self.parameters.len()
+            || !arguments.iter().all(|argument| is_name_or_number(argument))
+        {
             return None;
         }
 
@@ -97,28 +119,29 @@ impl Accessor {
 }
 
 /// Whether an accessor with these parameters may have this token.
-fn is_known(token: &str, parameters: &[String]) -> bool {
-    if !token.starts_with(is_in_path) || token == ".." {
+fn is_allowed_in_accessor(token: &str, parameters: &[String]) -> bool {
+    if !token.starts_with(is_name_char) || token == ".." {
         return true;
     }
     let root = root_of(token);
     let is_number = root.parse::<u64>().is_ok();
     let is_parameter = parameters.iter().any(|parameter| parameter == root);
-    is_path(token) && (is_number || is_parameter || KNOWN_WORDS.contains(&root))
+    is_name_or_number(token)
+        && (is_number || is_parameter || KEYWORDS.contains(&root) || LIBRARIES.contains(&root))
 }
 
 /// Whether this is a name, a name with fields such as `swap.lane`, or a number.
-fn is_path(text: &str) -> bool {
-    text.chars().all(is_in_path) && text.split('.').all(|part| !part.is_empty())
+fn is_name_or_number(text: &str) -> bool {
+    text.chars().all(is_name_char) && text.split('.').all(|part| !part.is_empty())
 }
 
-fn is_in_path(next: char) -> bool {
+fn is_name_char(next: char) -> bool {
     next.is_alphanumeric() || next == '_' || next == '.'
 }
 
-/// The name with which a path starts.
-fn root_of(path: &str) -> &str {
-    path.split_once('.').map_or(path, |(root, _)| root)
+/// A name without its fields.
+fn root_of(name: &str) -> &str {
+    name.split_once('.').map_or(name, |(root, _)| root)
 }
 
 fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
@@ -129,12 +152,12 @@ fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// The string, path or single character with which this text starts.
+/// The string, name, number or single character with which this text starts.
 fn first_token(text: &str) -> Option<&str> {
     let first = text.chars().next()?;
     let length = match first {
         '\'' | '"' => length_of_string(text, first),
-        _ if is_in_path(first) => text.find(|next| !is_in_path(next)).unwrap_or(text.len()),
+        _ if is_name_char(first) => text.find(|next| !is_name_char(next)).unwrap_or(text.len()),
         _ => first.len_utf8(),
     };
     Some(&text[..length])

@@ -147,7 +147,7 @@ fn a_call_of_an_accessor_becomes_its_expression() {
 }
 
 #[test]
-fn a_use_of_an_accessor_stays_if_replacing_it_could_change_its_meaning() {
+fn a_call_is_not_inlined_if_that_could_change_its_meaning() {
     let accessor = "local function add(a, b) return a + b end";
     for line in [
         "x = add(next_id(), b)",
@@ -158,14 +158,28 @@ fn a_use_of_an_accessor_stays_if_replacing_it_could_change_its_meaning() {
         "x = counts.add(a, b)",
         "x = counts:add(a, b)",
         "x = 'add(a, b)'",
-        "do local function add(a, b) end end",
     ] {
         assert_eq!(inlined(accessor, line), format!("{accessor}\n{line}"));
     }
 }
 
 #[test]
-fn a_function_is_no_accessor_if_its_expression_could_mean_something_else_at_a_call() {
+fn no_line_may_redefine_an_accessor_or_a_library() {
+    for (name, line) in [
+        ("add", "local function add(a, b) return a .. b end"),
+        ("type", "local type = 1"),
+        ("type", "local function type(a)"),
+        ("string", "f(function(a, string) end)"),
+        ("math", "local math"),
+    ] {
+        let sources = files(&[("a.lua", &format!("local function add(a, b) return a + b end\n{line}"))]);
+        let expected = format!("a.lua: `{name}` must keep its meaning, but may get another in: {line}");
+        assert_eq!(assemble_all(&sources), Err(expected));
+    }
+}
+
+#[test]
+fn only_a_self_contained_expression_is_inlined() {
     for expression in
         ["a, 1", "a + LIMIT", "a..b", "redis.call('GET', a)", "{a = a}", "a:a()", "function() end"]
     {

@@ -5,7 +5,7 @@
 -- The `ended` tasks and the `plan` are both tables of lists, with one position for each task. A table for each task would take
 -- too long. `ended` has the tasks' `ids` and `entries`, and the names of their `lanes` and `limits`. The plan has:
 --   successors       the successor's id, or '' if the lane needs the rules
---   tails            the tail of the lane's record, or nil if the task is not its holder
+--   tails            the tail of the lane's record, if `split_lane` has returned one
 --   fields           the successor's fields as its record has them, or nil if there is no hand-over
 --   is_large         whether those fields are stored apart
 --   next_in_line     the id of the task behind the successor, if any
@@ -31,7 +31,7 @@ local function plan_lanes(limits, ended)
     local stored = stored_lanes[i]
     -- If this script has loaded the lane, its stored record may be out of date.
     local may_have_changed = limits.lanes[lane_names[i]]
-    -- Both stay nil unless the stored lane is current, and names the ended task's entry.
+    -- Both stay nil unless the stored lane is current and names the ended task's entry.
     local successor, tail
     if stored and not may_have_changed then successor, tail = split_lane(stored, entries[i]) end
 

@@ -9,7 +9,7 @@ use super::{faults_of, program};
 type Guard = (&'static str, &'static str);
 
 const HAND_OVER: &[Guard] = &[
-    ("or (lane_name and (string.find(", "or (lane_name or (string.find("),
+    ("or (lane_name and (string.find(", "or (lane_name and (true or string.find("),
     ("if stored and not may_have_changed", "if not may_have_changed"),
     ("if stored and not may_have_changed", "if stored"),
     ("can_hand_over = tail and", "can_hand_over ="),
