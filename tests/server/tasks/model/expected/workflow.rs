@@ -66,7 +66,7 @@ impl Model {
     /// chance whether that happened before the queue's last instance stopped.
     pub(crate) fn can_predict_cancel(&self, batch: usize) -> bool {
         let has_instance = |queue| self.instances.values().any(|version| version.serves(queue));
-        let may_be_handed_back = |task: &ModelTask| task.state == State::Orphaned && task.met_pause;
+        let may_be_handed_back = |task: &ModelTask| task.waits() && task.met_pause && task.kills > 0;
         let mut members = self.tasks.iter().filter(|task| task.flow.batch == Some(batch));
         members.all(|task| !may_be_handed_back(task) || has_instance(task.job.queue))
     }
