@@ -6,6 +6,10 @@
 //! An *accessor* is an unindented line `local function NAME(PARAMETERS) return EXPRESSION end`, whose expression has one value
 //! and names only its parameters, [`KEYWORDS`] and [`LIBRARIES`]. So it means the same everywhere. A call is replaced only if
 //! each argument is a name, a field or a number, since the expression may evaluate it twice or not at all.
+//!
+//! Those names must keep their meaning. The build refuses a second function with an accessor's name, and a library's name that
+//! is neither called nor followed by a field, even as a table's key or in a trailing comment. A variable that shadows an
+//! accessor fails `luacheck`.
 
 const KEYWORDS: [&str; 6] = ["and", "or", "not", "nil", "true", "false"];
 const LIBRARIES: [&str; 4] = ["type", "string", "math", "cmsgpack"];
@@ -28,9 +32,9 @@ pub(crate) fn inline_accessors(lines: &[&str]) -> Result<Vec<String>, String> {
     Ok(inlined)
 }
 
-/// The name of an accessor or a library, if this line may declare it again.
+/// The name of an accessor or a library that this line defines as a function, or of a library that it may declare otherwise.
 fn redefined_name<'a>(line: &'a str, accessors: &[Accessor]) -> Option<&'a str> {
-    let function = line.trim_start().strip_prefix("local function ").and_then(first_token);
+    let function = line.split_once("function ").and_then(|(_, rest)| first_token(rest));
     let is_accessor = |name: &str| accessors.iter().any(|accessor| accessor.name == name);
     if let Some(name) = function.filter(|name| is_accessor(name) || LIBRARIES.contains(name)) {
         return Some(name);

@@ -164,9 +164,10 @@ fn a_call_is_not_inlined_if_that_could_change_its_meaning() {
 }
 
 #[test]
-fn no_line_may_redefine_an_accessor_or_a_library() {
+fn a_second_function_with_an_accessors_name_and_a_shadowed_library_are_refused() {
     for (name, line) in [
         ("add", "local function add(a, b) return a .. b end"),
+        ("add", "do local function add(a, b) end end"),
         ("type", "local type = 1"),
         ("type", "local function type(a)"),
         ("string", "f(function(a, string) end)"),
