@@ -32,7 +32,7 @@ pub(crate) fn inline_accessors(lines: &[&str]) -> Result<Vec<String>, String> {
     Ok(inlined)
 }
 
-/// The name of an accessor or a library that this line defines as a function, or of a library that it may declare otherwise.
+/// The name of the accessor or library to which this line may give another meaning.
 fn redefined_name<'a>(line: &'a str, accessors: &[Accessor]) -> Option<&'a str> {
     let function = line.split_once("function ").and_then(|(_, rest)| first_token(rest));
     let is_accessor = |name: &str| accessors.iter().any(|accessor| accessor.name == name);
@@ -68,7 +68,7 @@ fn inline_calls(line: &str, accessors: &[Accessor]) -> String {
 struct Accessor {
     name: String,
     parameters: Vec<String>,
-    /// In parentheses, unless it is a plain name or call.
+    /// In parentheses if it has an operator outside all brackets.
     expression: String,
 }
 
