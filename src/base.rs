@@ -9,6 +9,7 @@ mod deferred;
 mod escape;
 #[cfg(feature = "tls")]
 mod files;
+mod fork;
 pub(crate) mod log;
 mod metrics;
 pub(crate) mod os;
@@ -30,6 +31,9 @@ pub(crate) use deferred::{DeferredCalls, defer_on_this_thread, must_defer};
 pub(crate) use escape::{escape_controls, escape_glob};
 #[cfg(feature = "tls")]
 pub(crate) use files::read_limited;
+pub(crate) use fork::PerProcess;
+#[cfg(feature = "runner")]
+pub(crate) use fork::rng;
 pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;

@@ -3,10 +3,11 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread;
 use std::time::Duration;
-use std::{process, thread};
 
 use super::clock::Instant;
+use super::fork::PerProcess;
 use super::panics::{caught, locked};
 
 /// How many bytes the waiting calls of one queue may hold.
@@ -42,8 +43,8 @@ pub(crate) fn must_defer() -> bool {
 /// A bounded queue of calls, which run in order on a thread that exists only while there are any.
 pub(crate) struct DeferredCalls {
     thread_name: &'static str,
-    state: Mutex<DeferredState>,
-    changed: Condvar,
+    state: PerProcess<Mutex<DeferredState>>,
+    changed: PerProcess<Condvar>,
 }
 
 #[derive(Default)]
@@ -53,8 +54,7 @@ struct DeferredState {
     bytes: usize,
     pushed: u64,
     finished: u64,
-    /// The process in which the thread runs. A fork copies this state, but not the thread.
-    running_in: Option<u32>,
+    has_thread: bool,
     /// When the call in progress began.
     busy_since: Option<Instant>,
     is_flushing: bool,
@@ -62,68 +62,68 @@ struct DeferredState {
 
 impl DeferredCalls {
     pub(crate) fn new(thread_name: &'static str) -> Arc<Self> {
-        Arc::new(Self { thread_name, state: Mutex::default(), changed: Condvar::new() })
+        Arc::new(Self { thread_name, state: PerProcess::default(), changed: PerProcess::default() })
     }
 
     /// Queues a call that holds this many bytes. Returns false if the queue is full.
     ///
     /// If the system refuses a thread, the caller runs the call itself: that is when its message matters most.
     pub(crate) fn push(self: &Arc<Self>, bytes: usize, call: impl FnOnce() + Send + 'static) -> bool {
-        let mut state = locked(&self.state);
+        let mut state = locked(self.state.get());
         if state.bytes >= CAPACITY {
             return false;
         }
-        if state.running_in != Some(process::id()) {
+        if !state.has_thread {
             let queue = Arc::clone(self);
             if thread::Builder::new().name(self.thread_name.to_owned()).spawn(move || queue.run()).is_err() {
                 drop(state);
                 caught(call).ok();
                 return true;
             }
-            (state.running_in, state.is_flushing) = (Some(process::id()), false);
+            state.has_thread = true;
+            state.is_flushing = false;
         }
         state.waiting.push_back((CALL_BYTES + bytes, Box::new(call)));
         state.bytes += CALL_BYTES + bytes;
         state.pushed += 1;
-        self.changed.notify_all();
+        self.changed.get().notify_all();
         true
     }
 
     /// Whether no call waits behind the one in progress.
     pub(crate) fn is_empty(&self) -> bool {
-        locked(&self.state).waiting.is_empty()
+        locked(self.state.get()).waiting.is_empty()
     }
 
     /// Waits briefly for the calls so far, and for the thread's end unless more follow. A call that has been blocked for
     /// a while is not waited for.
     pub(crate) fn flush(&self) {
-        let mut state = locked(&self.state);
+        let mut state = locked(self.state.get());
         state.is_flushing = true;
-        self.changed.notify_all();
+        self.changed.get().notify_all();
         let limit = FLUSH_LIMIT.saturating_sub(state.busy_since.map_or(Duration::ZERO, |it| it.elapsed()));
         let last = state.pushed;
-        let is_pending =
-            |it: &mut DeferredState| it.running_in.is_some() && (it.finished < last || it.pushed == last);
-        drop(self.changed.wait_timeout_while(state, limit, is_pending));
+        let is_pending = |it: &mut DeferredState| it.has_thread && (it.finished < last || it.pushed == last);
+        drop(self.changed.get().wait_timeout_while(state, limit, is_pending));
     }
 
     fn run(&self) {
-        let mut state = locked(&self.state);
+        let mut state = locked(self.state.get());
         loop {
             let is_idle = |it: &mut DeferredState| it.waiting.is_empty() && !it.is_flushing;
-            let woken = self.changed.wait_timeout_while(state, IDLE_LIMIT, is_idle);
+            let woken = self.changed.get().wait_timeout_while(state, IDLE_LIMIT, is_idle);
             state = woken.unwrap_or_else(PoisonError::into_inner).0;
             let Some((bytes, call)) = state.waiting.pop_front() else { break };
             (state.bytes, state.busy_since) = (state.bytes - bytes, Some(Instant::now()));
             drop(state);
             // The program's panic hook has shown a panic.
             caught(call).ok();
-            state = locked(&self.state);
+            state = locked(self.state.get());
             (state.finished, state.busy_since) = (state.finished + 1, None);
-            self.changed.notify_all();
+            self.changed.get().notify_all();
         }
-        state.running_in = None;
-        self.changed.notify_all();
+        state.has_thread = false;
+        self.changed.get().notify_all();
     }
 }
 

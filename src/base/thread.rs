@@ -5,9 +5,12 @@ use std::thread::{self, JoinHandle};
 
 use crossbeam_channel::{Receiver, bounded};
 
+use super::fork::PerProcess;
+
 #[derive(Debug)]
 pub(crate) struct JoinableThread {
-    handle: JoinHandle<()>,
+    /// `None` in a forked child, where the system may have given the same handle to another thread.
+    handle: PerProcess<Option<JoinHandle<()>>>,
     ended: Receiver<()>,
 }
 
@@ -19,7 +22,7 @@ impl JoinableThread {
             let _end = end;
             body();
         })?;
-        Ok(Self { handle, ended })
+        Ok(Self { handle: PerProcess::new(Some(handle)), ended })
     }
 
     /// A channel that disconnects when the thread's body has returned or panicked. Nothing is ever sent on it.
@@ -33,13 +36,15 @@ impl JoinableThread {
 
     #[cfg(feature = "runner")]
     pub(crate) fn is_current(&self) -> bool {
-        self.handle.thread().id() == thread::current().id()
+        self.handle.get().as_ref().is_some_and(|handle| handle.thread().id() == thread::current().id())
     }
 
     /// Waits for the thread, which takes no time once it [has ended](Self::has_ended).
-    pub(crate) fn join(self) {
-        // A panic was reported when it happened.
-        self.handle.join().ok();
+    pub(crate) fn join(mut self) {
+        if let Some(handle) = self.handle.get_mut_or(|_| None).take() {
+            // A panic was reported when it happened.
+            handle.join().ok();
+        }
     }
 }
 

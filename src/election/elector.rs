@@ -115,6 +115,12 @@ impl Elector {
         self.runtime.owner.role_of_caller().is_some()
     }
 
+    /// Fails in a forked child.
+    #[cfg(feature = "runner")]
+    pub(crate) fn check_process(&self) -> Result<(), Error> {
+        self.runtime.owner.check_process()
+    }
+
     /// Ends the elector as if an I/O thread had panicked.
     #[cfg(all(test, feature = "runner"))]
     pub(crate) fn die(&self) {

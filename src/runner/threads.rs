@@ -10,7 +10,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use super::error::Error;
-use crate::base::{Instant, JoinableThread, locked};
+use crate::base::{Instant, JoinableThread, PerProcess, locked};
 use crate::redis::{Deadline, Waker};
 
 /// The longest single wait, so that no system clock overflows.
@@ -23,7 +23,7 @@ pub(crate) struct StopSignal {
     sender: Mutex<Option<Sender<()>>>,
     receiver: Receiver<()>,
     /// The deadlines of the calls in progress.
-    calls: Mutex<Vec<Weak<Deadline>>>,
+    calls: PerProcess<Mutex<Vec<Weak<Deadline>>>>,
 }
 
 impl Default for StopSignal {
@@ -33,7 +33,7 @@ impl Default for StopSignal {
             is_set: AtomicBool::new(false),
             sender: Mutex::new(Some(sender)),
             receiver,
-            calls: Mutex::default(),
+            calls: PerProcess::default(),
         }
     }
 }
@@ -44,7 +44,10 @@ impl StopSignal {
         self.is_set.store(true, Ordering::Release);
         locked(&self.sender).take();
         let now = Instant::now();
-        locked(&self.calls).drain(..).filter_map(|call| call.upgrade()).for_each(|call| call.shorten(now));
+        locked(self.calls.get())
+            .drain(..)
+            .filter_map(|call| call.upgrade())
+            .for_each(|call| call.shorten(now));
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -65,7 +68,7 @@ impl StopSignal {
     /// The deadline of a call, which the signal shortens. `None` if the signal is already set.
     pub(crate) fn deadline(&self, limit: Duration, waker: &Waker) -> Option<Arc<Deadline>> {
         let deadline = Arc::new(Deadline::new(Instant::now() + limit, waker));
-        let mut calls = locked(&self.calls);
+        let mut calls = locked(self.calls.get());
         // Checked under the lock, so that `set` cannot miss this call.
         if self.is_set() {
             return None;

@@ -6,7 +6,7 @@ use std::io;
 use std::ops::{Deref, DerefMut};
 use std::sync::Mutex;
 
-use crate::base::locked;
+use crate::base::{PerProcess, locked};
 use crate::election::model::Error;
 
 /// How many idle sessions of each kind stay open.
@@ -14,7 +14,9 @@ const MAX_IDLE: usize = 4;
 
 /// A store's idle sessions, by their type. The layers above the election keep theirs here, too.
 #[derive(Debug, Default)]
-pub struct KeptSessions(Mutex<HashMap<TypeId, Vec<Box<dyn Any + Send>>>>);
+pub struct KeptSessions(PerProcess<Mutex<SessionsByType>>);
+
+type SessionsByType = HashMap<TypeId, Vec<Box<dyn Any + Send>>>;
 
 /// Returns its session to the idle ones when it is dropped.
 pub(crate) struct LentSession<'a, S: Any + Send + ?Sized> {
@@ -61,13 +63,13 @@ impl<S: Any + Send + ?Sized> Drop for LentSession<'_, S> {
 impl KeptSessions {
     /// Takes an idle session of this type, if there is one.
     fn take<T: Any>(&self) -> Option<T> {
-        let session = locked(&self.0).get_mut(&TypeId::of::<T>())?.pop()?;
+        let session = locked(self.0.get()).get_mut(&TypeId::of::<T>())?.pop()?;
         Some(*session.downcast().ok()?)
     }
 
     /// Keeps a session for later, or closes it if enough are idle.
     fn put<T: Any + Send>(&self, session: T) {
-        let mut sessions = locked(&self.0);
+        let mut sessions = locked(self.0.get());
         let idle = sessions.entry(TypeId::of::<T>()).or_default();
         if idle.len() < MAX_IDLE {
             idle.push(Box::new(session));

@@ -8,7 +8,7 @@ use std::{io, mem, slice};
 use redis::{Cmd, FromRedisValue, ToRedisArgs, Value, cmd};
 
 use super::session::{LeaseScan, RawRecord, RecordSession};
-use crate::base::{Instant, log};
+use crate::base::{Instant, PerProcess, log};
 use crate::election::Leadership;
 use crate::election::model::{RelayedScript, holder_text, keys};
 use crate::lua::lua;
@@ -48,7 +48,7 @@ static USAGE: Usage = Usage {
 
 pub(super) fn open(endpoint: &Endpoint) -> io::Result<Box<dyn RecordSession>> {
     Ok(Box::new(RedisRecords {
-        connection: endpoint.connection(&USAGE)?,
+        connection: PerProcess::new(endpoint.connection(&USAGE)?),
         is_cluster: endpoint.is_cluster(),
         lease_prefix: endpoint.key_prefix().map(str::to_owned),
         deadline: Instant::NEVER,
@@ -57,7 +57,7 @@ pub(super) fn open(endpoint: &Endpoint) -> io::Result<Box<dyn RecordSession>> {
 }
 
 struct RedisRecords {
-    connection: Connection,
+    connection: PerProcess<Connection>,
     is_cluster: bool,
     lease_prefix: Option<String>,
     deadline: Instant,
@@ -332,7 +332,8 @@ impl RedisRecords {
             step.arg(&[&cursor, "MATCH", &pattern, "COUNT", "1000"]);
             (cursor, keys) = match by_address {
                 Some((host, port)) => {
-                    let reply = self.connection.call_node(host, *port, &step, &self.call_deadline());
+                    let deadline = self.call_deadline();
+                    let reply = self.connection_mut().call_node(host, *port, &step, &deadline);
                     self.parse(reply)?
                 }
                 None => self.call(route, &step)?,
@@ -383,7 +384,7 @@ impl RedisRecords {
                         nodes.insert(format!("{primary:?}"), (slots, address_of(primary)));
                     }
                 }
-                _ => return Err(self.connection.unexpected_reply()),
+                _ => return Err(self.connection().unexpected_reply()),
             }
         }
         let keys = (0..u32::MAX).map(|number| route(&number.to_string()));
@@ -406,7 +407,7 @@ impl RedisRecords {
         type GroupReply = (Option<Vec<u8>>, i64, Vec<(String, Vec<u8>)>);
         let (time, groups): (Option<u64>, Vec<Value>) = self.parse(reply)?;
         if groups.len() != leases.len() {
-            return Err(self.connection.unexpected_reply());
+            return Err(self.connection().unexpected_reply());
         }
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let parse_group = |(group, lease): (Value, &String)| {
@@ -424,15 +425,24 @@ impl RedisRecords {
     }
 
     fn send(&mut self, request: &Request) -> Vec<Reply> {
-        self.connection.call(request, &self.call_deadline())
+        let deadline = self.call_deadline();
+        self.connection_mut().call(request, &deadline)
+    }
+
+    fn connection(&self) -> &Connection {
+        self.connection.get_or(Connection::after_fork)
+    }
+
+    fn connection_mut(&mut self) -> &mut Connection {
+        self.connection.get_mut_or(Connection::after_fork)
     }
 
     fn call_deadline(&self) -> Deadline {
-        Deadline::new(self.deadline.min(Instant::now() + CALL_LIMIT), &self.connection.waker())
+        Deadline::new(self.deadline.min(Instant::now() + CALL_LIMIT), &self.connection().waker())
     }
 
     fn parse<T: FromRedisValue>(&self, reply: Reply) -> Result<T, CallError> {
-        T::from_redis_value(reply?).map_err(|_| self.connection.unexpected_reply())
+        T::from_redis_value(reply?).map_err(|_| self.connection().unexpected_reply())
     }
 }
 

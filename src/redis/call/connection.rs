@@ -28,6 +28,8 @@ use crate::redis::wire::stream::Stream;
 const MAX_SERVERS: usize = 64;
 
 /// One thread's way to Redis. It keeps its connections from call to call, and opens new ones when it needs them.
+///
+/// It does not survive a fork. Whoever keeps one between a user's calls puts it into a [`PerProcess`](crate::base::PerProcess).
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(super) connector: Connector,
@@ -96,6 +98,12 @@ impl Connection {
     /// Another connection for the same thread, which uses none of this one's sockets.
     pub(crate) fn another(&self) -> Self {
         Self::with_waker(self.connector.clone(), self.waker())
+    }
+
+    /// A replacement for an inherited connection. It has no waker, so it is only for calls that nobody cuts short.
+    pub(crate) fn after_fork(&self) -> Self {
+        let Connector { endpoint, usage, .. } = &self.connector;
+        Self::with_waker(Connector::new(endpoint.clone(), usage), Waker::default())
     }
 
     fn with_waker(connector: Connector, waker: Waker) -> Self {

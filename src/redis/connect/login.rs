@@ -15,7 +15,7 @@ use std::{fmt, io, mem};
 
 use self::cache::{LoginCache, RefreshCause};
 use super::lookup::{Lookups, RunningLookup};
-use crate::base::{Instant, caught, defer_on_this_thread, locked, log};
+use crate::base::{Instant, PerProcess, caught, defer_on_this_thread, locked, log};
 use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::server::Credentials;
 use crate::redis::error::{CallError, ErrorClass};
@@ -37,7 +37,7 @@ const MAX_LOGINS: usize = 3;
 /// An endpoint's function for credentials, and what it has returned.
 pub(in crate::redis) struct Login {
     function: Box<dyn Fn() -> io::Result<Credentials> + Send + Sync>,
-    state: Mutex<LoginState>,
+    state: PerProcess<Mutex<LoginState>>,
 }
 
 /// One connector's use of a [`Login`]. It never has two refreshes of its own.
@@ -71,7 +71,15 @@ impl Login {
     pub(in crate::redis) fn new(
         function: impl Fn() -> io::Result<Credentials> + Send + Sync + 'static,
     ) -> Self {
-        Self { function: Box::new(function), state: Mutex::default() }
+        Self { function: Box::new(function), state: PerProcess::default() }
+    }
+
+    /// A forked child keeps the credentials, since it may have dropped the privileges that the function needs.
+    fn state(&self) -> MutexGuard<'_, LoginState> {
+        locked(self.state.get_or(|inherited| {
+            let cache = inherited.try_lock().map(|state| state.cache.clone()).unwrap_or_default();
+            Mutex::new(LoginState { cache, ..LoginState::default() })
+        }))
     }
 
     /// Calls the function and records its result, whether or not anybody still waits for it.
@@ -84,7 +92,7 @@ impl Login {
             Err(_) => Err(CallError::not_sent(format!("{DOING} panicked"))),
         };
 
-        let mut state = locked(&self.state);
+        let mut state = self.state();
         state.running.retain(|refresh| refresh.began_at != began_at);
         if began_at.elapsed() < OVERDUE_AFTER {
             state.has_warned_of_delay = false;
@@ -111,7 +119,7 @@ impl fmt::Debug for Login {
 
 impl LoginHandle {
     pub(in crate::redis) fn new(login: &Arc<Login>, lookups: &Lookups) -> Self {
-        let mut state = locked(&login.state);
+        let mut state = login.state();
         // A program that has stopped everything while the function hangs starts afresh. So it gets either new credentials
         // or an error about the hang.
         if state.handles == 0 && state.is_hanging() && !state.cache.has_lifetime() {
@@ -334,7 +342,7 @@ impl LoginHandle {
     }
 
     fn state(&self) -> MutexGuard<'_, LoginState> {
-        locked(&self.login.state)
+        self.login.state()
     }
 }
 

@@ -7,7 +7,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Shutdown, SocketAddr, ToSocketAddrs};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, Weak};
 use std::thread;
@@ -91,19 +91,21 @@ impl Lookups {
 struct RunningGuard {
     lookups: Lookups,
     /// The other end becomes readable.
-    _ended: PairEnd,
+    ended: PairEnd,
 }
 
 impl RunningGuard {
     fn new(lookups: &Lookups, ended: PairEnd) -> Self {
         lookups.add_one();
-        Self { lookups: lookups.clone(), _ended: ended }
+        Self { lookups: lookups.clone(), ended }
     }
 }
 
 impl Drop for RunningGuard {
     fn drop(&mut self) {
         self.lookups.remove_one();
+        // Closing is not enough while a forked child has a copy. This fails only if the other end is gone.
+        self.ended.shutdown(Shutdown::Write).ok();
     }
 }
 

@@ -1,8 +1,8 @@
 //! A thread that repeats one short operation until it is dropped.
 
+use std::io;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
-use std::{io, process};
 
 use crossbeam_channel::{Sender, bounded};
 
@@ -19,8 +19,6 @@ pub(in crate::redis) struct Poller {
     end: Deadline,
     /// Ends a pause.
     wake: Sender<()>,
-    /// The process that has the thread.
-    pid: u32,
     /// `None` once it is joined.
     thread: Option<JoinHandle<()>>,
 }
@@ -47,12 +45,7 @@ impl Poller {
                 pause = poll(&deadline);
             }
         })?;
-        Ok(Self { lookups, end, wake, pid: process::id(), thread: Some(thread) })
-    }
-
-    /// False in a forked child, which inherits no threads.
-    pub(super) fn runs_here(&self) -> bool {
-        self.pid == process::id()
+        Ok(Self { lookups, end, wake, thread: Some(thread) })
     }
 
     /// Ends the present pause, or skips the next one.

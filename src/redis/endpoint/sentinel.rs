@@ -1,13 +1,13 @@
 //! What the Sentinels have answered. Pollers record it here, and new connections wait for it.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use std::{io, mem};
 
 use super::poller::Poller;
 use super::primary::{PrimaryTracker, Vote};
 use super::server::{Address, Server};
-use crate::base::{Instant, locked, log};
+use crate::base::{Instant, PerProcess, locked, log};
 use crate::redis::connect::lookup::Lookups;
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::error::{CallError, ErrorClass, more_useful};
@@ -29,9 +29,9 @@ pub(in crate::redis) struct Sentinels {
     pub(in crate::redis) servers: Vec<Server>,
     /// Their name for the primary.
     pub(in crate::redis) primary: String,
-    answers: Mutex<Answers>,
+    answers: PerProcess<Mutex<Answers>>,
     /// One thread for each Sentinel, so that a silent one delays no other. The connections own them.
-    pollers: Mutex<Weak<Vec<Poller>>>,
+    pollers: PerProcess<Mutex<Weak<Vec<Poller>>>>,
 }
 
 #[derive(Debug)]
@@ -62,17 +62,17 @@ struct LastPoll {
 
 impl Sentinels {
     pub(in crate::redis) fn new(servers: Vec<Server>, primary: String) -> Self {
-        let answers = Answers {
-            tracker: PrimaryTracker::new(servers.len()),
-            polls: vec![LastPoll::default(); servers.len()],
-            waiters: Vec::new(),
-        };
-        Self { servers, primary, answers: Mutex::new(answers), pollers: Mutex::default() }
+        let answers = PerProcess::new(Mutex::new(Answers::new(servers.len())));
+        Self { servers, primary, answers, pollers: PerProcess::default() }
+    }
+
+    fn answers(&self) -> MutexGuard<'_, Answers> {
+        locked(self.answers.get_or(|_| Mutex::new(Answers::new(self.servers.len()))))
     }
 
     /// Closes this connection when its server is replaced.
     pub(in crate::redis) fn track(&self, server: &Address, connection: Closer) {
-        locked(&self.answers).tracker.track(server.clone(), connection);
+        self.answers().tracker.track(server.clone(), connection);
     }
 
     /// The threads that poll the Sentinels. If none run, `start` starts one for each Sentinel, given its number.
@@ -80,10 +80,8 @@ impl Sentinels {
         &self,
         start: impl Fn(usize) -> io::Result<Poller>,
     ) -> io::Result<Arc<Vec<Poller>>> {
-        let mut running = locked(&self.pollers);
-        if let Some(pollers) = running.upgrade()
-            && pollers.iter().all(Poller::runs_here)
-        {
+        let mut running = locked(self.pollers.get());
+        if let Some(pollers) = running.upgrade() {
             return Ok(pollers);
         }
         let pollers = Arc::new((0..self.servers.len()).map(start).collect::<io::Result<_>>()?);
@@ -105,17 +103,17 @@ impl Sentinels {
         // The more Sentinels there are, the less a slow one matters.
         let poll_limit = deadline.share(pollers.len() + 1).remaining().unwrap_or_default();
         let waiter = Arc::new(Waiter { waker, poll_limit });
-        locked(&self.answers).waiters.push(Arc::downgrade(&waiter));
+        self.answers().waiters.push(Arc::downgrade(&waiter));
         let since = Instant::now();
         pollers.iter().for_each(Poller::poll_now);
 
         let wait_until = |deadline: &Deadline, is_done: &dyn Fn(&[LastPoll]) -> bool| {
-            while !is_done(&locked(&self.answers).polls) && deadline.wait_for(&waiter.waker).is_ok() {}
+            while !is_done(&self.answers().polls) && deadline.wait_for(&waiter.waker).is_ok() {}
         };
         wait_until(deadline, &|polls| votes(polls, since) > 0 || is_complete(polls, since));
         wait_until(&deadline.share(LATE_PARTS), &|polls| is_complete(polls, since));
 
-        let Answers { tracker, polls, .. } = &mut *locked(&self.answers);
+        let Answers { tracker, polls, .. } = &mut *self.answers();
         for number in awaited(polls, since) {
             pollers[number].lookups.count_also_in(lookups);
         }
@@ -134,13 +132,13 @@ impl Sentinels {
 
     /// The longest time that a waiting call can spare for one poll. Zero if none waits.
     pub(in crate::redis) fn requested_poll_limit(&self) -> Duration {
-        let answers = locked(&self.answers);
+        let answers = self.answers();
         answers.waiters.iter().filter_map(Weak::upgrade).map(|it| it.poll_limit).max().unwrap_or_default()
     }
 
     /// The servers that the Sentinels name, the most credible first, except those that have failed.
     pub(in crate::redis) fn candidates(&self, failed: &[Address]) -> Vec<Address> {
-        let candidates = locked(&self.answers).tracker.candidates();
+        let candidates = self.answers().tracker.candidates();
         candidates.into_iter().map(|it| it.address).filter(|address| !failed.contains(address)).collect()
     }
 
@@ -152,7 +150,7 @@ impl Sentinels {
         deadline: &Deadline,
     ) {
         let now = Instant::now();
-        let mut answers = locked(&self.answers);
+        let mut answers = self.answers();
         let had_votes = answers.tracker.has_votes();
         let moved_to = answers.tracker.record(number, answer.as_ref().ok().cloned());
         let was_last = had_votes && !answers.tracker.has_votes();
@@ -188,11 +186,21 @@ impl Sentinels {
 
     /// A message for each Sentinel that failed or was silent when it was last asked.
     pub(in crate::redis) fn absences(&self) -> Vec<String> {
-        let answers = locked(&self.answers);
+        let answers = self.answers();
         let all = self.servers.iter().zip(&answers.polls);
         all.filter(|(_, poll)| poll.error.is_some() || poll.silent_at.is_some())
             .map(|(sentinel, poll)| absence(&sentinel.address, poll.error.as_ref()))
             .collect()
+    }
+}
+
+impl Answers {
+    fn new(sentinels: usize) -> Self {
+        Self {
+            tracker: PrimaryTracker::new(sentinels),
+            polls: vec![LastPoll::default(); sentinels],
+            waiters: Vec::new(),
+        }
     }
 }
 

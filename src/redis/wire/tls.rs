@@ -23,6 +23,7 @@ use system::SystemAuthorities;
 use verifier::{Trust, Verifier, provider};
 
 use super::stream::Socket;
+use crate::base::PerProcess;
 use crate::redis::deadline::Deadline;
 use crate::redis::error::Misconfigured;
 
@@ -44,7 +45,7 @@ pub(crate) struct TlsSettings {
     /// Read for the first connection that needs them.
     system: Arc<OnceLock<SystemAuthorities>>,
     /// Shared only by settings that have the same files.
-    reader: Arc<Reader>,
+    reader: Arc<PerProcess<Reader>>,
 }
 
 /// How one connection checks the server's certificate.
@@ -79,7 +80,7 @@ impl TlsSettings {
             || self.system.get().is_some_and(SystemAuthorities::is_outdated);
         if has_work {
             let settings = self.clone();
-            self.reader.run(move || settings.read_again(), deadline);
+            self.reader.get().run(move || settings.read_again(), deadline);
         }
     }
 

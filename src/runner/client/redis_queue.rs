@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::workflow::listener::EndListener;
-use crate::base::{Instant, locked};
+use crate::base::{Instant, PerProcess, locked};
 use crate::runner::error::Error;
 use crate::runner::model::{
     AnyTask, BatchInfo, Cancellation, Completion, DeclaredSchedule, DelayedDraft, PreparedTask, UniqueLock,
@@ -26,7 +26,7 @@ pub(super) struct RedisQueue {
     shared: Arc<SharedByQueues>,
     /// When the queue was last registered.
     registered: Mutex<Option<Instant>>,
-    listener: Arc<EndListener>,
+    listener: PerProcess<Arc<EndListener>>,
 }
 
 /// What all queues of a client share.
@@ -76,7 +76,7 @@ impl RedisQueue {
     }
 
     fn sharing(store: Arc<QueueStore>, shared: Arc<SharedByQueues>) -> Self {
-        Self { store, shared, registered: Mutex::default(), listener: Arc::default() }
+        Self { store, shared, registered: Mutex::default(), listener: PerProcess::default() }
     }
 
     pub(super) fn stream(&self) -> &str {

@@ -70,19 +70,24 @@ impl TaskRunner {
     ///
     /// [`Overrun`](ErrorKind::Overrun) if tasks or other threads still run. Otherwise the first error in a call to the
     /// server, or in the release of the lease: then other instances take over later, and nothing is lost.
+    ///
+    /// [`System`](ErrorKind::System) in a forked child, where it does nothing: the tasks still belong to the parent.
     pub fn stop(&self, grace: Duration) -> Result<(), Error> {
         let end = Instant::now() + grace;
         let undisturbed = self.instance.settings.interrupt_after.min(grace - TIME_TO_RETURN.min(grace / 2));
         let begun = {
             let mut stop = self.stop_state();
-            match (&stop.result, &stop.periods) {
-                (Some(result), _) => return result.clone(),
-                (None, Some(periods)) => {
+            if let Some(result) = &stop.result {
+                return result.clone();
+            }
+            self.instance.elector.check_process()?;
+            match &stop.periods {
+                Some(periods) => {
                     periods.undisturbed.shorten(Instant::now() + undisturbed);
                     periods.grace.shorten(end);
                     None
                 }
-                (None, None) => {
+                None => {
                     let periods = Arc::new(StopPeriods {
                         undisturbed: GracePeriod::of(undisturbed),
                         grace: GracePeriod::until(end),

@@ -1,6 +1,8 @@
 //! How the client reaches Redis, and finds it again.
 
 mod expiring_logins;
+#[cfg(target_os = "linux")]
+mod forks;
 mod hosted;
 pub(crate) mod logins;
 mod migrating_slot;

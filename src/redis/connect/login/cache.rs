@@ -25,7 +25,7 @@ pub(super) enum RefreshCause {
 }
 
 /// Of two refreshes that overlap, the one that began later counts.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct LoginCache {
     last_good: Option<Issued>,
     /// The login that the server accepted last. Once that is refused or expires, the next one takes its place.
@@ -47,6 +47,7 @@ struct Issued {
     was_accepted: bool,
 }
 
+#[derive(Clone)]
 struct EndedRefresh {
     began_at: Instant,
     ended_at: Instant,

@@ -26,7 +26,8 @@ impl RedisQueue {
 
         let deadline = Instant::now() + timeout;
         let stop = &self.shared.stop;
-        let waiter = self.listener.register(self.store()?, stop, record)?;
+        let listener = self.listener.get();
+        let waiter = listener.register(self.store()?, stop, record)?;
         let mut backoff = BACKOFF;
 
         loop {
@@ -39,7 +40,7 @@ impl RedisQueue {
             let pause = match &result {
                 Ok(None) => RECHECK_EVERY,
                 Err(error) if matches!(error.kind(), ErrorKind::Transient | ErrorKind::Unknown) => {
-                    if self.listener.is_reconnecting() { RECHECK_EVERY } else { backoff.next() }
+                    if listener.is_reconnecting() { RECHECK_EVERY } else { backoff.next() }
                 }
                 Ok(Some(_)) | Err(_) => return result,
             };

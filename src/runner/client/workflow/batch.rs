@@ -2,8 +2,8 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::time::Duration;
+use std::{fmt, process};
 
 use serde::Serialize;
 
@@ -48,6 +48,8 @@ pub struct Batch {
     /// The ids of its coalescing members, by queue.
     coalescing: BTreeMap<String, Vec<String>>,
     stage: BatchStage,
+    /// The process that opened it or last added to it. Dropping a copy in any other cancels nothing.
+    process: u32,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -168,6 +170,7 @@ impl Batch {
         self.client.warn_of_ignored_options(task);
         let dispatcher = Dispatcher::new(&self.client, task, &self.options)?;
 
+        self.process = process::id();
         // Set first, since the caller's iterator can panic.
         self.stage = BatchStage::Uncounted;
         let added = match delay {
@@ -225,7 +228,7 @@ impl Batch {
 impl Drop for Batch {
     fn drop(&mut self) {
         let id = &self.id;
-        if self.stage == BatchStage::Sealed {
+        if self.stage == BatchStage::Sealed || self.process != process::id() {
             return;
         }
         let members = (self.stage != BatchStage::Uncounted).then_some(self.members);
@@ -287,6 +290,7 @@ impl<P> Dispatch<'_, Task<P>> {
             locks: Vec::new(),
             coalescing: BTreeMap::new(),
             stage: BatchStage::Open,
+            process: process::id(),
         })
     }
 }

@@ -13,7 +13,7 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use super::USAGE;
-use crate::base::{Backoff, Instant, OutageGate, locked};
+use crate::base::{Backoff, Instant, OutageGate, PerProcess, locked};
 use crate::redis::{CallError, Connection, Endpoint, Outcome, Reply, ServerChanges};
 use crate::runner::threads::StopSignal;
 
@@ -42,7 +42,7 @@ pub(crate) struct BorrowLimit {
 #[derive(Debug)]
 pub(crate) struct ConnectionPool {
     endpoint: Endpoint,
-    state: Mutex<Connections>,
+    state: PerProcess<Mutex<Connections>>,
     pub(crate) changes: Arc<ServerChanges>,
 }
 
@@ -78,7 +78,7 @@ impl ConnectionPool {
     pub(crate) fn new(endpoint: &Endpoint) -> Self {
         Self {
             endpoint: endpoint.clone(),
-            state: Mutex::new(Connections::new()),
+            state: PerProcess::default(),
             changes: ServerChanges::new(endpoint),
         }
     }
@@ -207,12 +207,12 @@ impl ConnectionPool {
     }
 
     fn lock(&self) -> MutexGuard<'_, Connections> {
-        locked(&self.state)
+        locked(self.state.get())
     }
 }
 
-impl Connections {
-    fn new() -> Self {
+impl Default for Connections {
+    fn default() -> Self {
         Self {
             idle: Vec::new(),
             lent: [0; 2],
@@ -222,7 +222,9 @@ impl Connections {
             is_stopping: false,
         }
     }
+}
 
+impl Connections {
     /// Fails with the error of a recent attempt, if a call should not make its own.
     fn permit_attempt(&mut self) -> Result<(), CallError> {
         if self.is_stopping { Ok(()) } else { self.outage.permit_attempt(Instant::now()) }

@@ -1,0 +1,88 @@
+//! The rule for forks: connections, threads and their locks belong to the process that made them.
+
+use std::sync::OnceLock;
+use std::{fmt, mem, process};
+
+/// A value of which each process has its own. A forked child makes a new one on first use.
+///
+/// The child never drops the inherited value. Its threads do not exist there, its locks may be held for good, and a
+/// daemon may have closed its descriptors and reused their numbers.
+pub(crate) struct PerProcess<T> {
+    process: u32,
+    /// `None` only during the drop.
+    value: Option<T>,
+    /// What has replaced the value after a fork. The parent never writes this, so no child inherits it locked.
+    replacement: OnceLock<Box<Self>>,
+}
+
+impl<T> PerProcess<T> {
+    pub(crate) fn new(value: T) -> Self {
+        Self { process: process::id(), value: Some(value), replacement: OnceLock::new() }
+    }
+
+    /// This process's value. After a fork, `replace` makes it. It gets the inherited one, but must not wait for its locks.
+    pub(crate) fn get_or(&self, replace: impl FnOnce(&T) -> T) -> &T {
+        match self.replacement.get() {
+            Some(replacement) => replacement.get_or(replace),
+            None if self.process == process::id() => self.value(),
+            None => self.replacement.get_or_init(|| Box::new(Self::new(replace(self.value())))).value(),
+        }
+    }
+
+    /// Like [`get_or`](Self::get_or), for changing the value.
+    pub(crate) fn get_mut_or(&mut self, replace: impl FnOnce(&T) -> T) -> &mut T {
+        self.get_or(replace);
+        while let Some(replacement) = self.replacement.take() {
+            *self = *replacement;
+        }
+        self.value.as_mut().expect("only drop takes the value")
+    }
+
+    fn value(&self) -> &T {
+        self.value.as_ref().expect("only drop takes the value")
+    }
+}
+
+impl<T: Default> PerProcess<T> {
+    /// This process's value. After a fork, it starts as the default.
+    pub(crate) fn get(&self) -> &T {
+        self.get_or(|_| T::default())
+    }
+}
+
+impl<T: Default> Default for PerProcess<T> {
+    fn default() -> Self {
+        Self::new(T::default())
+    }
+}
+
+impl<T> Drop for PerProcess<T> {
+    fn drop(&mut self) {
+        // A replaced value is inherited even if the system has reused the id of its process.
+        if self.replacement.get().is_some() || self.process != process::id() {
+            mem::forget(self.value.take());
+        }
+    }
+}
+
+impl<T> fmt::Debug for PerProcess<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("PerProcess")
+    }
+}
+
+/// The thread's random generator, for code that runs on a user's thread. A forked child would otherwise draw the same
+/// numbers as its parent.
+#[cfg(feature = "runner")]
+pub(crate) fn rng() -> rand::rngs::ThreadRng {
+    thread_local! {
+        static SEEDED_IN: std::cell::Cell<Option<u32>> = const { std::cell::Cell::new(None) };
+    }
+    let mut rng = rand::rng();
+    let process = Some(process::id());
+    // If the system refuses a seed, the next call asks again.
+    if SEEDED_IN.get() != process && rng.reseed().is_ok() {
+        SEEDED_IN.set(process);
+    }
+    rng
+}
