@@ -159,7 +159,7 @@ impl RedisStore {
             None => findings.extend(judge_for(self, &mut probe, &group, &info, &deadline)),
         }
         findings
-            .extend(self.endpoint().absent_sentinels().iter().map(|text| Finding::good("sentinels", text)));
+            .extend(self.endpoint().sentinel_warnings().iter().map(|text| Finding::good("sentinels", text)));
         adjust(&info, &mut findings);
         Ok(findings)
     }

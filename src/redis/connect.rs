@@ -3,6 +3,7 @@
 pub(super) mod handshake;
 pub(super) mod login;
 pub(super) mod lookup;
+mod polls;
 mod sentinel;
 
 #[cfg(feature = "tls")]
@@ -20,7 +21,7 @@ use self::lookup::{Lookups, Names};
 use super::call::digests::SentScripts;
 use super::deadline::Deadline;
 use super::endpoint::cluster::ClusterMap;
-use super::endpoint::poller::Poller;
+use super::endpoint::poller::Pollers;
 use super::endpoint::server::{Address, Credentials, Server};
 use super::endpoint::{Endpoint, Topology};
 #[cfg(feature = "tls")]
@@ -63,7 +64,7 @@ pub(super) struct Connector {
     pub(super) next_node: usize,
     pub(super) shared: Arc<Shared>,
     /// Keeps the Sentinels polled, from the first attempt to connect.
-    pollers: Option<Arc<Vec<Poller>>>,
+    pollers: Option<Arc<Pollers>>,
 }
 
 #[derive(Debug)]

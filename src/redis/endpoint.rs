@@ -239,10 +239,10 @@ impl Endpoint {
         }
     }
 
-    /// A message for each Sentinel that failed or was silent when it was last asked.
-    pub(crate) fn absent_sentinels(&self) -> Vec<String> {
+    /// A message for each Sentinel that failed or was silent when it was last asked, and one if they disagree.
+    pub(crate) fn sentinel_warnings(&self) -> Vec<String> {
         match &self.topology {
-            Topology::Sentinel(sentinels) => sentinels.absences(),
+            Topology::Sentinel(sentinels) => sentinels.warnings(),
             Topology::Server | Topology::Cluster(_) => Vec::new(),
         }
     }

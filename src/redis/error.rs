@@ -100,6 +100,11 @@ impl CallError {
         Self { source: Some(Arc::new(source)), ..self }
     }
 
+    /// The same error under a new message, with the old one as its cause.
+    pub(super) fn with_context(self, message: String) -> Self {
+        Self { message: message.into(), ..self.clone() }.with_source(self)
+    }
+
     pub(crate) fn with_outcome(self, outcome: Outcome) -> Self {
         Self { outcome, ..self }
     }

@@ -578,7 +578,7 @@ fn there_is_one_clock() {
 }
 
 #[test]
-fn the_rules_of_the_election_have_no_io_clock_thread_or_randomness() {
+fn the_rules_that_choose_a_leader_or_a_server_have_no_io_clock_thread_or_randomness() {
     let paths = [
         "crate::base::log",
         "crossbeam_channel",
@@ -591,5 +591,11 @@ fn the_rules_of_the_election_have_no_io_clock_thread_or_randomness() {
         "std::thread",
     ];
     let names = ["Connection", "SystemTime", "elapsed"];
-    assert_eq!(Modules::of_library().uses("election", |part| part == "rules", &paths, &names), [""; 0]);
+    let modules = Modules::of_library();
+    assert_eq!(modules.uses("election", |part| part == "rules", &paths, &names), [""; 0]);
+
+    let choice = "redis::endpoint::primary";
+    assert!(modules.files.keys().any(|module| module.join("::") == choice), "{choice} is missing");
+    let uses = modules.uses("redis", |part| part == "endpoint", &paths, &names);
+    assert_eq!(uses.iter().find(|found| found.starts_with(choice)), None);
 }

@@ -178,6 +178,11 @@ impl LoginHandle {
         Ok(self.wait_for(is_other, RefreshCause::Denied, Instant::now(), deadline)?.is_some())
     }
 
+    /// The last credentials, without a refresh.
+    pub(in crate::redis) fn last_credentials(&self) -> Option<Credentials> {
+        self.state().cache.credentials().cloned()
+    }
+
     /// Whether the last credentials name another user.
     pub(in crate::redis) fn knows_other_user(&self, user: Option<&str>) -> bool {
         self.state().cache.credentials().is_some_and(|last| last.user.as_deref() != user)

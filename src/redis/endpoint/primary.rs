@@ -1,117 +1,153 @@
-//! Which server is the primary, by the latest answer of each Sentinel, and the connections that must follow it.
+//! Decides which server may be used under Sentinel, for new and open connections alike. It has no I/O, clock or thread.
 //!
-//! After a planned failover the old primary accepts writes for about ten more seconds, and then discards them. Nothing on
-//! an open connection reveals that, so the connection has to be closed from our side.
+//! Each Sentinel has one *vote*: the server that it last called the primary. Servers rank by the epoch of their votes, and
+//! then by how many they have. [`Rule`] lists what follows from that.
+//!
+//! - [`votes`] keeps the Sentinels' answers, and ranks the servers.
+//! - [`search`] leads a new connection to its server.
+//! - This file says which open connections must close. An old primary accepts writes that it will discard, and nothing on
+//!   an open connection reveals that.
 
-use std::cmp::Reverse;
+#[cfg(test)]
+mod model;
+pub(in crate::redis) mod search;
+pub(in crate::redis) mod votes;
 
+use self::votes::{PollResult, Votes};
 use super::server::Address;
-use crate::redis::wire::stream::Closer;
+use crate::base::Instant;
 
-/// The server that one Sentinel calls the primary, and the epoch of that configuration.
-pub(in crate::redis) type Vote = (Address, u64);
-
-/// A server that Sentinels call the primary.
-#[derive(Debug)]
-pub(in crate::redis) struct PrimaryCandidate {
-    pub(in crate::redis) address: Address,
-    /// The newest configuration that names it; zero if no Sentinel says which.
-    epoch: u64,
-    /// How many Sentinels name it.
-    votes: usize,
+/// The rules of the choice. They have names so that the model can switch each one off, and show that it is needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Rule {
+    /// A server is never used while more Sentinels name better ones.
+    OutvotedIsBarred,
+    /// Any other server may be used once the better ones have failed. That is a *fallback*.
+    FallsBack,
+    /// A fallback ends when a better server works.
+    FallbackEnds,
+    /// A Sentinel that stops answering keeps its vote.
+    VoteStands,
+    /// It loses that vote after a few minutes.
+    VoteLapses,
+    /// If we see a Sentinel move to another server, the unreachable ones that agreed with it move along.
+    VoteFollows,
+    /// A new connection waits for all Sentinels, since at first only one knows of a failover.
+    HearsAll,
+    /// The first connection waits longer while its server lacks a majority, since no earlier votes protect it.
+    FirstWaitsLonger,
 }
 
-impl PrimaryCandidate {
-    fn rank(&self) -> (u64, usize) {
-        (self.epoch, self.votes)
+impl Rule {
+    #[cfg(not(test))]
+    fn applies(self) -> bool {
+        true
     }
 }
 
-/// Closes the connections to a server once the Sentinels prefer another one.
+/// The votes, and the connections that must follow them. `C` is a handle by which the caller closes a connection.
 #[derive(Debug)]
-pub(in crate::redis) struct PrimaryTracker {
-    /// For each Sentinel: its vote, if it answered when it was last asked.
-    votes: Vec<Option<Vote>>,
-    connections: Vec<(Address, Closer)>,
+pub(in crate::redis) struct PrimaryChoice<C> {
+    votes: Votes,
+    connections: Vec<OpenConnection<C>>,
 }
 
-impl PrimaryTracker {
+#[derive(Debug)]
+struct OpenConnection<C> {
+    handle: C,
+    server: Address,
+    /// The servers that it has tried in vain, and that have not worked since.
+    failed: Vec<Address>,
+}
+
+impl<C> PrimaryChoice<C> {
     pub(in crate::redis) fn new(sentinels: usize) -> Self {
-        Self { votes: vec![None; sentinels], connections: Vec::new() }
+        Self { votes: Votes::new(sentinels), connections: Vec::new() }
     }
 
-    pub(in crate::redis) fn track(&mut self, server: Address, connection: Closer) {
-        self.connections.retain(|(_, connection)| connection.is_open());
-        self.connections.push((server, connection));
+    pub(in crate::redis) fn votes(&self) -> &Votes {
+        &self.votes
     }
 
-    /// The servers that the votes name, the most credible first: by epoch, then by votes, then in the votes' order.
-    pub(in crate::redis) fn candidates(&self) -> Vec<PrimaryCandidate> {
-        let mut candidates = Vec::<PrimaryCandidate>::new();
-        for (address, epoch) in self.votes.iter().flatten() {
-            match candidates.iter_mut().find(|it| it.address == *address) {
-                Some(it) => (it.epoch, it.votes) = (it.epoch.max(*epoch), it.votes + 1),
-                None => {
-                    candidates.push(PrimaryCandidate { address: address.clone(), epoch: *epoch, votes: 1 });
-                }
+    /// Records how a poll of the Sentinel with this number has ended.
+    pub(in crate::redis) fn record(&mut self, sentinel: usize, result: PollResult, now: Instant) {
+        // A server that has failed may just have been promoted. A repeated vote is no such sign.
+        if let PollResult::Named { vote, .. } = &result
+            && self.votes.of(sentinel) != Some(vote)
+        {
+            self.forget_failure(&vote.server);
+        }
+        self.votes.record(sentinel, result, now);
+    }
+
+    /// The better servers that fallbacks have passed over. The caller keeps trying them.
+    pub(in crate::redis) fn servers_to_probe(&self) -> Vec<Address> {
+        let mut servers = Vec::new();
+        for better in self.connections.iter().flat_map(|open| self.votes.better_than(&open.server)) {
+            if !servers.contains(&better) {
+                servers.push(better);
             }
         }
-        candidates.sort_by_key(|it| Reverse(it.rank()));
-        candidates
+        servers
     }
 
-    /// Whether any Sentinel answered when it was last asked.
-    pub(in crate::redis) fn has_votes(&self) -> bool {
-        self.votes.iter().any(Option::is_some)
+    /// Records that this server has accepted a connection as a primary.
+    pub(in crate::redis) fn note_working(&mut self, server: &Address) {
+        if Rule::FallbackEnds.applies() {
+            self.forget_failure(server);
+        }
     }
 
-    /// Records a Sentinel's vote, or its failure to answer. Returns the new primary if that closed any connection.
-    ///
-    /// Only a changed vote closes connections. Otherwise one Sentinel that insists on an unreachable server would close
-    /// the working connections at every poll.
-    pub(in crate::redis) fn record(&mut self, sentinel: usize, vote: Option<Vote>) -> Option<Address> {
-        let is_news = vote.is_some() && vote != self.votes[sentinel];
-        self.votes[sentinel] = vote;
-        if is_news { self.close_outranked() } else { None }
+    /// Removes the connections whose server may no longer be used, and returns those that the caller still has to close.
+    pub(in crate::redis) fn evict(&mut self, is_open: impl Fn(&C) -> bool) -> Vec<C> {
+        self.connections.retain(|open| is_open(&open.handle));
+        let evicted = self.connections.extract_if(.., |open| !self.votes.permit(&open.server, &open.failed));
+        evicted.map(|open| open.handle).collect()
     }
 
-    fn close_outranked(&mut self) -> Option<Address> {
-        let candidates = self.candidates();
-        let best = candidates.first()?;
-        let is_best =
-            |server: &Address| candidates.iter().any(|it| it.address == *server && it.rank() == best.rank());
-        let outranked: Vec<_> = self.connections.extract_if(.., |(server, _)| !is_best(server)).collect();
-        Closer::close_all(outranked.iter().map(|(_, connection)| connection));
-        (!outranked.is_empty()).then(|| best.address.clone())
+    fn forget_failure(&mut self, server: &Address) {
+        for open in &mut self.connections {
+            open.failed.retain(|failed| failed != server);
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::votes::Vote;
     use super::*;
 
     #[test]
-    fn connections_are_closed_when_a_changed_vote_makes_another_server_more_credible() {
+    fn a_connection_is_closed_when_a_vote_makes_another_server_more_credible() {
         let server = |host: &str| Address::Tcp { host: host.to_owned(), port: 1 };
-        // The votes when a connection to "a" opens. Then which Sentinel is asked, and its vote.
+        let named = |(host, epoch)| PollResult::Named {
+            vote: Vote { server: server(host), epoch },
+            is_same_connection: true,
+        };
+        // The votes when a connection to "a" opens, after "x" has failed. Then which Sentinel is asked, and its vote.
         for (what, before, (sentinel, vote), closes) in [
             ("a newer epoch", [("a", 1), ("a", 1), ("a", 1)], (2, Some(("b", 2))), true),
             ("a majority without epochs", [("a", 0), ("b", 0), ("a", 0)], (2, Some(("b", 0))), true),
             ("epochs that start again", [("b", 0), ("b", 0), ("a", 7)], (2, Some(("b", 0))), true),
+            ("a promotion of the failed server", [("a", 1), ("a", 1), ("a", 1)], (2, Some(("x", 2))), true),
             ("a minority without epochs", [("a", 0), ("a", 0), ("a", 0)], (2, Some(("b", 0))), false),
             ("a majority that lags", [("a", 2), ("b", 1), ("c", 0)], (2, Some(("b", 1))), false),
             ("a tie", [("b", 1), ("a", 1), ("a", 1)], (2, Some(("c", 1))), false),
-            ("the same vote again", [("a", 1), ("a", 1), ("b", 2)], (2, Some(("b", 2))), false),
+            ("the same vote again", [("a", 1), ("a", 1), ("x", 2)], (2, Some(("x", 2))), false),
             ("no answer", [("a", 2), ("b", 1), ("b", 1)], (0, None), false),
         ] {
-            let mut tracker = PrimaryTracker::new(3);
-            for (sentinel, (host, epoch)) in before.into_iter().enumerate() {
-                tracker.record(sentinel, Some((server(host), epoch)));
+            let now = Instant::from_millis(0);
+            let mut choice = PrimaryChoice::new(3);
+            for (sentinel, vote) in before.into_iter().enumerate() {
+                choice.record(sentinel, named(vote), now);
             }
-            tracker.track(server("a"), Closer::default());
-            let vote = vote.map(|(host, epoch)| (server(host), epoch));
-            let moved_to = tracker.record(sentinel, vote);
-            assert_eq!(moved_to, closes.then(|| server("b")), "{what}");
+            choice.connections.push(OpenConnection {
+                handle: (),
+                server: server("a"),
+                failed: vec![server("x")],
+            });
+            choice.record(sentinel, vote.map_or(PollResult::TimedOut, named), now);
+            assert_eq!(choice.evict(|()| true).len(), usize::from(closes), "{what}");
         }
     }
 }

@@ -1,26 +1,24 @@
-//! What the Sentinels have answered. Pollers record it here, and new connections wait for it.
+//! Shares the [choice of the primary](super::primary) between threads: pollers record answers here, and new connections wait
+//! for them. It closes the connections that the choice evicts, and tells people what is wrong. It decides nothing itself.
 
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use std::{io, mem};
 
-use super::poller::Poller;
-use super::primary::{PrimaryTracker, Vote};
+use super::poller::Pollers;
+use super::primary::PrimaryChoice;
+use super::primary::search::{PrimarySearch, SearchStep};
+use super::primary::votes::{PollResult, PrimaryCandidate};
 use super::server::{Address, Server};
 use crate::base::{Instant, PerProcess, locked, log};
-use crate::redis::connect::lookup::Lookups;
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::error::{CallError, ErrorClass, more_useful};
 use crate::redis::wire::stream::Closer;
 
-/// Once one Sentinel has named a server, the others get this part of the time left.
-const LATE_PARTS: usize = 4;
-
-/// For this long after a Sentinel has timed out, nobody waits for it if a majority answers.
-const REST: Duration = Duration::from_secs(10);
-
-/// How long a Sentinel fails before the log names it. A restart takes less.
+/// How long a Sentinel fails or disagrees before the log names it. A restart or a failover takes less.
 const WARN_AFTER: Duration = Duration::from_secs(10);
+
+const DISAGREEMENT_ADVICE: &str = "unless a failover is under way, shut down the outdated Sentinel and its server, or point both at the real primary";
 
 /// The Sentinels that watch one primary. All connections of one endpoint share them.
 #[derive(Debug)]
@@ -30,104 +28,72 @@ pub(in crate::redis) struct Sentinels {
     /// Their name for the primary.
     pub(in crate::redis) primary: String,
     answers: PerProcess<Mutex<Answers>>,
-    /// One thread for each Sentinel, so that a silent one delays no other. The connections own them.
-    pollers: PerProcess<Mutex<Weak<Vec<Poller>>>>,
-}
-
-#[derive(Debug)]
-struct Answers {
-    tracker: PrimaryTracker,
-    /// For each Sentinel.
-    polls: Vec<LastPoll>,
-    waiters: Vec<Weak<Waiter>>,
+    /// The connections own them.
+    pollers: PerProcess<Mutex<Weak<Pollers>>>,
 }
 
 /// A call that waits for answers.
 #[derive(Debug)]
-struct Waiter {
-    waker: Waker,
+pub(in crate::redis) struct Waiter {
+    /// Woken whenever a poll ends.
+    pub(in crate::redis) waker: Waker,
     /// The time that it can spare for one poll.
     poll_limit: Duration,
 }
 
-#[derive(Clone, Debug, Default)]
-struct LastPoll {
-    ended_at: Option<Instant>,
-    error: Option<CallError>,
-    /// When it timed out, or a connection gave up waiting for the next one.
-    silent_at: Option<Instant>,
-    failing_since: Option<Instant>,
-    has_warned: bool,
+struct Answers {
+    choice: PrimaryChoice<Closer>,
+    /// For each Sentinel.
+    polls: Vec<PollState>,
+    waiters: Vec<Weak<Waiter>>,
+    /// When a call last started extra polls, unless a Sentinel has named a server since.
+    extra_polls_at: Option<Instant>,
+    disagreement: Trouble,
+    /// Whether the last new connection was a fallback. Only the first in a row is logged.
+    is_falling_back: bool,
 }
 
+#[derive(Clone, Default)]
+struct PollState {
+    /// When the regular poll in progress began.
+    running_since: Option<Instant>,
+    /// When the last recorded poll began.
+    last_began_at: Option<Instant>,
+    error: Option<CallError>,
+    absence: Trouble,
+}
+
+/// A condition that is logged only if it lasts.
+#[derive(Clone, Default)]
+struct Trouble {
+    since: Option<Instant>,
+    is_logged: bool,
+}
+
+enum TroubleNews {
+    Lasts,
+    HasEnded,
+}
+
+/// For the polling threads.
 impl Sentinels {
     pub(in crate::redis) fn new(servers: Vec<Server>, primary: String) -> Self {
         let answers = PerProcess::new(Mutex::new(Answers::new(servers.len())));
         Self { servers, primary, answers, pollers: PerProcess::default() }
     }
 
-    fn answers(&self) -> MutexGuard<'_, Answers> {
-        locked(self.answers.get_or(|_| Mutex::new(Answers::new(self.servers.len()))))
-    }
-
-    /// Closes this connection when its server is replaced.
-    pub(in crate::redis) fn track(&self, server: &Address, connection: Closer) {
-        self.answers().tracker.track(server.clone(), connection);
-    }
-
-    /// The threads that poll the Sentinels. If none run, `start` starts one for each Sentinel, given its number.
+    /// The threads that poll the Sentinels. If none run, `start` starts them.
     pub(in crate::redis) fn pollers(
         &self,
-        start: impl Fn(usize) -> io::Result<Poller>,
-    ) -> io::Result<Arc<Vec<Poller>>> {
+        start: impl FnOnce() -> io::Result<Pollers>,
+    ) -> io::Result<Arc<Pollers>> {
         let mut running = locked(self.pollers.get());
         if let Some(pollers) = running.upgrade() {
             return Ok(pollers);
         }
-        let pollers = Arc::new((0..self.servers.len()).map(start).collect::<io::Result<_>>()?);
+        let pollers = Arc::new(start()?);
         *running = Arc::downgrade(&pollers);
         Ok(pollers)
-    }
-
-    /// Makes all pollers ask now, and waits for their answers. Fails if no Sentinel names a server.
-    ///
-    /// A look-up that the caller has waited for in vain counts among its `lookups`, so that its stop reports the thread.
-    pub(in crate::redis) fn refresh(
-        &self,
-        pollers: &[Poller],
-        lookups: &Lookups,
-        deadline: &Deadline,
-    ) -> Result<(), CallError> {
-        let waker = Waker::new()
-            .map_err(|error| CallError::not_sent("could not wait for the Sentinels").with_source(error))?;
-        // The more Sentinels there are, the less a slow one matters.
-        let poll_limit = deadline.share(pollers.len() + 1).remaining().unwrap_or_default();
-        let waiter = Arc::new(Waiter { waker, poll_limit });
-        self.answers().waiters.push(Arc::downgrade(&waiter));
-        let since = Instant::now();
-        pollers.iter().for_each(Poller::poll_now);
-
-        let wait_until = |deadline: &Deadline, is_done: &dyn Fn(&[LastPoll]) -> bool| {
-            while !is_done(&self.answers().polls) && deadline.wait_for(&waiter.waker).is_ok() {}
-        };
-        wait_until(deadline, &|polls| votes(polls, since) > 0 || is_complete(polls, since));
-        wait_until(&deadline.share(LATE_PARTS), &|polls| is_complete(polls, since));
-
-        let Answers { tracker, polls, .. } = &mut *self.answers();
-        for number in awaited(polls, since) {
-            pollers[number].lookups.count_also_in(lookups);
-        }
-        if votes(polls, since) == 0 {
-            return Err(no_vote(polls, since, deadline));
-        }
-        for (number, poll) in polls.iter_mut().enumerate() {
-            // A stop says nothing about a Sentinel.
-            if !poll.has_answered(since) && !poll.is_resting(since) && !deadline.is_operation_over() {
-                poll.silent_at = Some(Instant::now());
-                tracker.record(number, None);
-            }
-        }
-        Ok(())
     }
 
     /// The longest time that a waiting call can spare for one poll. Zero if none waits.
@@ -136,114 +102,238 @@ impl Sentinels {
         answers.waiters.iter().filter_map(Weak::upgrade).map(|it| it.poll_limit).max().unwrap_or_default()
     }
 
-    /// The servers that the Sentinels name, the most credible first, except those that have failed.
-    pub(in crate::redis) fn candidates(&self, failed: &[Address]) -> Vec<Address> {
-        let candidates = self.answers().tracker.candidates();
-        candidates.into_iter().map(|it| it.address).filter(|address| !failed.contains(address)).collect()
+    /// Notes that a regular poll has begun, or with `None` that it has ended.
+    pub(in crate::redis) fn set_running_since(&self, number: usize, since: Option<Instant>) {
+        self.answers().polls[number].running_since = since;
     }
 
-    /// Records the result of a poll with this deadline, and closes the connections to a server that it replaces.
+    /// Records the result of a poll, and closes the connections to a server that it replaces.
     pub(in crate::redis) fn record(
         &self,
         number: usize,
-        answer: Result<Vote, CallError>,
-        deadline: &Deadline,
+        began_at: Instant,
+        result: PollResult,
+        error: Option<CallError>,
     ) {
-        let now = Instant::now();
         let mut answers = self.answers();
-        let had_votes = answers.tracker.has_votes();
-        let moved_to = answers.tracker.record(number, answer.as_ref().ok().cloned());
-        let was_last = had_votes && !answers.tracker.has_votes();
-
+        let now = Instant::now();
         let poll = &mut answers.polls[number];
-        poll.ended_at = Some(now);
-        poll.error = answer.as_ref().err().cloned();
-        poll.silent_at = (answer.is_err() && deadline.remaining().is_none()).then_some(now);
-        poll.failing_since = answer.is_err().then(|| poll.failing_since.unwrap_or(now));
-        let stays_away = poll.failing_since.is_some_and(|since| since + WARN_AFTER <= now);
-        let had_warned = mem::replace(&mut poll.has_warned, stays_away);
+        // A later poll has overtaken this one.
+        if poll.last_began_at > Some(began_at) {
+            return;
+        }
+        poll.last_began_at = Some(began_at);
+        poll.error.clone_from(&error);
+        let absence_news = poll.absence.update(error.is_some(), now);
+        if error.is_none() {
+            answers.extra_polls_at = None;
+        }
+
+        let was_any_present = answers.choice.votes().is_any_present();
+        answers.choice.record(number, result, now);
+        let was_last = was_any_present && !answers.choice.votes().is_any_present();
+        let disagree = answers.choice.votes().disagree();
+        let disagreement_news = answers.disagreement.update(disagree, now);
 
         answers.waiters.retain(|waiter| waiter.strong_count() > 0);
         let waiters = Vec::from_iter(answers.waiters.iter().filter_map(Weak::upgrade));
-        drop(answers);
-        waiters.into_iter().for_each(|waiter| waiter.waker.wake());
+        self.close_evicted(answers);
+        for waiter in waiters {
+            waiter.waker.wake();
+        }
 
         let name = &self.primary;
         let sentinel = &self.servers[number].address;
-        if let Some(server) = moved_to {
-            log::info!("the primary {name:?} has moved to {server}");
-        }
-        match answer {
-            Ok(_) if had_warned => log::info!("the Sentinel {sentinel} is available again"),
-            Ok(_) => {}
-            Err(error) if was_last => {
+        match (error, absence_news) {
+            (None, None) => {}
+            (None, Some(_)) => log::info!("the Sentinel {sentinel} is available again"),
+            (Some(error), _) if was_last => {
                 log::warn!("no Sentinel answers, so a failover of {name:?} would go unnoticed: {error}");
             }
-            Err(error) if stays_away && !had_warned => log::warn!("{}", absence(sentinel, Some(&error))),
-            Err(error) => log::debug!("{error}"),
+            (Some(error), Some(_)) => log::warn!("{}", absence(sentinel, Some(&error))),
+            (Some(error), None) => log::debug!("{error}"),
+        }
+        match disagreement_news {
+            None => {}
+            Some(TroubleNews::Lasts) => log::warn!("{}; {DISAGREEMENT_ADVICE}", self.describe_votes()),
+            Some(TroubleNews::HasEnded) => {
+                log::info!("the Sentinels that answer agree on the primary {name:?} again")
+            }
         }
     }
 
-    /// A message for each Sentinel that failed or was silent when it was last asked.
-    pub(in crate::redis) fn absences(&self) -> Vec<String> {
+    /// The better servers that fallbacks have passed over.
+    pub(in crate::redis) fn servers_to_probe(&self) -> Vec<Address> {
+        self.answers().choice.servers_to_probe()
+    }
+
+    /// Closes the fallbacks that have passed this server over.
+    pub(in crate::redis) fn note_working(&self, server: &Address) {
+        let mut answers = self.answers();
+        answers.choice.note_working(server);
+        self.close_evicted(answers);
+    }
+
+    /// Closes the connections whose server may no longer be used, and then releases the lock.
+    fn close_evicted(&self, mut answers: MutexGuard<'_, Answers>) {
+        let evicted = answers.choice.evict(Closer::is_open);
+        if evicted.is_empty() {
+            return;
+        }
+        Closer::close_all(evicted.iter());
+        let candidates = answers.choice.votes().candidates();
+        drop(answers);
+        if let Some(best) = candidates.first() {
+            log::info!("the primary {:?} has moved to {}", self.primary, best.server);
+        }
+    }
+
+    fn answers(&self) -> MutexGuard<'_, Answers> {
+        locked(self.answers.get_or(|_| Mutex::new(Answers::new(self.servers.len()))))
+    }
+}
+
+/// For a new connection.
+impl Sentinels {
+    /// Registers a call with this deadline, until the result is dropped.
+    pub(in crate::redis) fn add_waiter(&self, deadline: &Deadline) -> io::Result<Arc<Waiter>> {
+        // The more Sentinels there are, the less a slow one matters.
+        let poll_limit = deadline.share(self.servers.len() + 1).remaining().unwrap_or_default();
+        let waiter = Arc::new(Waiter { waker: Waker::new()?, poll_limit });
+        self.answers().waiters.push(Arc::downgrade(&waiter));
+        Ok(waiter)
+    }
+
+    pub(in crate::redis) fn next_step(
+        &self,
+        search: &mut PrimarySearch<Closer>,
+        deadline: &Deadline,
+    ) -> SearchStep {
+        let mut answers = self.answers();
+        let step = search.next(&mut answers.choice, Instant::now(), deadline.at());
+        self.close_evicted(answers);
+        step
+    }
+
+    /// The numbers of the Sentinels that were asked at `since`, and are still worth waiting for.
+    pub(in crate::redis) fn awaited(&self, since: Instant) -> Vec<usize> {
+        self.answers().choice.votes().awaited(since)
+    }
+
+    /// Lets the caller start extra polls if each poll of the `awaited` Sentinels has run for this long. Otherwise returns when to
+    /// ask again. All calls share that pace.
+    pub(in crate::redis) fn claim_extra_polls(
+        &self,
+        awaited: &[usize],
+        overdue_after: Duration,
+    ) -> Result<(), Instant> {
+        let mut answers = self.answers();
+        let now = Instant::now();
+        let starts = awaited.iter().map(|number| answers.polls[*number].running_since.unwrap_or(now));
+        let due = starts.chain(answers.extra_polls_at).max().unwrap_or(now) + overdue_after;
+        if now < due {
+            return Err(due);
+        }
+        answers.extra_polls_at = Some(now);
+        Ok(())
+    }
+
+    /// Notes the server of a new connection. If that is a fallback, `cause` says why the better one has failed.
+    pub(in crate::redis) fn log_fallback(&self, server: &Address, cause: Option<CallError>) {
+        let was_falling_back = mem::replace(&mut self.answers().is_falling_back, cause.is_some());
+        if !was_falling_back && let Some(cause) = cause {
+            log::warn!(
+                "falling back to {server} until a server with a newer epoch works ({cause}); what is written meanwhile may be lost; {}",
+                self.describe_votes()
+            );
+        }
+    }
+
+    /// Why no Sentinel has named a server since then.
+    pub(in crate::redis) fn no_vote(&self, since: Instant, deadline: &Deadline) -> CallError {
+        let Answers { choice, polls, .. } = &*self.answers();
+        // An earlier timeout may explain the silence, but an earlier refusal may no longer hold.
+        let errors = polls.iter().enumerate().filter_map(|(number, poll)| {
+            poll.error.clone().filter(|error| choice.votes().was_polled(number, since) || !is_refusal(error))
+        });
+        let error = errors.fold(None, more_useful);
+        let error = error.unwrap_or_else(|| CallError::too_slow("waiting for an answer", deadline));
+        if is_refusal(&error) {
+            error
+        } else {
+            CallError::not_sent("no Sentinel can be reached").with_source(error)
+        }
+    }
+
+    /// Adds the votes to a server's error, if the Sentinels name others too.
+    pub(in crate::redis) fn explain(&self, error: CallError) -> CallError {
+        if !self.disagree() {
+            return error;
+        }
+        error.with_context(format!(
+            "{}; an outvoted server is never used, and no other works",
+            self.describe_votes()
+        ))
+    }
+}
+
+/// For people.
+impl Sentinels {
+    /// A message for each Sentinel that failed or was silent when it was last asked, and one if they disagree.
+    pub(in crate::redis) fn warnings(&self) -> Vec<String> {
         let answers = self.answers();
-        let all = self.servers.iter().zip(&answers.polls);
-        all.filter(|(_, poll)| poll.error.is_some() || poll.silent_at.is_some())
-            .map(|(sentinel, poll)| absence(&sentinel.address, poll.error.as_ref()))
-            .collect()
+        let absent = (0..self.servers.len()).filter(|number| answers.choice.votes().is_absent(*number));
+        let describe =
+            |number: usize| absence(&self.servers[number].address, answers.polls[number].error.as_ref());
+        let mut warnings = Vec::from_iter(absent.map(describe));
+        drop(answers);
+
+        if self.disagree() {
+            warnings.push(format!("{}; {DISAGREEMENT_ADVICE}", self.describe_votes()));
+        }
+        warnings
+    }
+
+    fn disagree(&self) -> bool {
+        self.answers().choice.votes().disagree()
+    }
+
+    fn describe_votes(&self) -> String {
+        let describe = |PrimaryCandidate { server, epoch, sentinels }: &PrimaryCandidate| {
+            let names =
+                Vec::from_iter(sentinels.iter().map(|number| self.servers[*number].address.to_string()));
+            let verb = if names.len() == 1 { "names" } else { "name" };
+            format!("{} {verb} {server} (epoch {epoch})", names.join(" and "))
+        };
+        let candidates = self.answers().choice.votes().candidates();
+        let votes = Vec::from_iter(candidates.iter().map(describe)).join(", but ");
+        format!("the Sentinels disagree about the primary {:?}: {votes}", self.primary)
     }
 }
 
 impl Answers {
     fn new(sentinels: usize) -> Self {
         Self {
-            tracker: PrimaryTracker::new(sentinels),
-            polls: vec![LastPoll::default(); sentinels],
+            choice: PrimaryChoice::new(sentinels),
+            polls: vec![PollState::default(); sentinels],
             waiters: Vec::new(),
+            extra_polls_at: None,
+            disagreement: Trouble::default(),
+            is_falling_back: false,
         }
     }
 }
 
-impl LastPoll {
-    /// A refusal is an answer. A timeout is not, since the caller may have time for another poll.
-    fn has_answered(&self, since: Instant) -> bool {
-        self.ended_at >= Some(since) && self.silent_at.is_none()
-    }
-
-    fn is_resting(&self, now: Instant) -> bool {
-        self.silent_at.is_some_and(|at| now < at + REST)
-    }
-}
-
-/// How many Sentinels have named a server since then.
-fn votes(polls: &[LastPoll], since: Instant) -> usize {
-    polls.iter().filter(|poll| poll.has_answered(since) && poll.error.is_none()).count()
-}
-
-/// The numbers of the Sentinels that are still worth waiting for. A majority alone is not enough: at first, only one knows
-/// of a failover.
-fn awaited(polls: &[LastPoll], since: Instant) -> impl Iterator<Item = usize> {
-    let has_majority = votes(polls, since) > polls.len() / 2;
-    let is_done = move |poll: &LastPoll| poll.has_answered(since) || (has_majority && poll.is_resting(since));
-    (0..polls.len()).filter(move |number| !is_done(&polls[*number]))
-}
-
-fn is_complete(polls: &[LastPoll], since: Instant) -> bool {
-    awaited(polls, since).next().is_none()
-}
-
-/// Why no Sentinel has named a server since then.
-fn no_vote(polls: &[LastPoll], since: Instant, deadline: &Deadline) -> CallError {
-    // An earlier timeout may explain the silence, but an earlier refusal may no longer hold.
-    let errors = polls.iter().filter_map(|poll| {
-        poll.error.clone().filter(|error| poll.ended_at >= Some(since) || !is_refusal(error))
-    });
-    let error = errors.fold(None, more_useful);
-    let error = error.unwrap_or_else(|| CallError::too_slow("waiting for an answer", deadline));
-    if is_refusal(&error) {
-        error
-    } else {
-        CallError::not_sent("no Sentinel can be reached").with_source(error)
+impl Trouble {
+    /// Notes whether the condition holds now, and returns what the log should say.
+    fn update(&mut self, holds: bool, now: Instant) -> Option<TroubleNews> {
+        self.since = holds.then(|| self.since.unwrap_or(now));
+        let lasts = self.since.is_some_and(|since| since + WARN_AFTER <= now);
+        match (mem::replace(&mut self.is_logged, lasts), lasts) {
+            (false, true) => Some(TroubleNews::Lasts),
+            (true, false) => Some(TroubleNews::HasEnded),
+            _ => None,
+        }
     }
 }
 
@@ -254,32 +344,4 @@ fn is_refusal(error: &CallError) -> bool {
 fn absence(sentinel: &Address, error: Option<&CallError>) -> String {
     let cause = error.map_or_else(|| "it did not answer in time".to_owned(), CallError::to_string);
     format!("the Sentinel {sentinel} is unavailable ({cause}); restore it, or replace it in the URL")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_sentinel_is_skipped_while_it_rests_and_more_than_half_have_answered() {
-        let moment = Duration::from_nanos(1);
-        for (all, answered, silent_for, is_skipped) in [
-            (3, 2, Some(Duration::ZERO), true),
-            (3, 2, Some(REST - moment), true),
-            (3, 2, Some(REST), false),
-            (3, 2, None, false),
-            (3, 1, Some(Duration::ZERO), false),
-            (2, 1, Some(Duration::ZERO), false),
-            (4, 2, Some(Duration::ZERO), false),
-            (5, 3, Some(Duration::ZERO), true),
-            (1, 0, Some(Duration::ZERO), false),
-        ] {
-            let silent_at = Instant::now();
-            let now = silent_at + silent_for.unwrap_or_default();
-            let mut polls = vec![LastPoll { ended_at: Some(now), ..LastPoll::default() }; answered];
-            polls.resize(all, LastPoll { silent_at: silent_for.map(|_| silent_at), ..LastPoll::default() });
-            let skipped = is_complete(&polls, now);
-            assert_eq!(skipped, is_skipped, "{answered} of {all} answered, silent for {silent_for:?}");
-        }
-    }
 }

@@ -102,7 +102,7 @@ fn all_sentinels_are_asked_before_each_dial_and_a_server_that_they_name_is_used(
 }
 
 #[test]
-fn the_server_of_the_newest_configuration_is_dialled_first_and_each_once() {
+fn the_server_of_the_newest_configuration_is_dialled_first_each_once_and_an_outvoted_one_never() {
     let numbered = |epoch: u64| of_epoch(&epoch.to_string());
     let resp3 = b"%1\r\n$12\r\nconfig-epoch\r\n$1\r\n9\r\n".to_vec();
     // Each sentinel: the server that it names, and how it answers the question for the epoch.
@@ -110,15 +110,15 @@ fn the_server_of_the_newest_configuration_is_dialled_first_and_each_once() {
         ("the old one by most", vec![(0, numbered(4)), (0, numbered(4)), (1, numbered(5))], vec![1, 0]),
         ("the new one first", vec![(1, numbered(5)), (0, numbered(4)), (0, numbered(4))], vec![1, 0]),
         ("numbers, not texts", vec![(0, numbered(9)), (1, numbered(10))], vec![1, 0]),
-        ("the highest of one server", vec![(0, numbered(6)), (1, numbered(5)), (1, numbered(7))], vec![1, 0]),
-        ("three servers", vec![(2, numbered(1)), (0, numbered(2)), (1, numbered(3))], vec![1, 0, 2]),
-        ("one epoch, most", vec![(0, numbered(4)), (1, numbered(4)), (1, numbered(4))], vec![1, 0]),
+        ("the highest of one server", vec![(0, numbered(6)), (1, numbered(5)), (1, numbered(7))], vec![1]),
+        ("three servers", vec![(2, numbered(1)), (0, numbered(2)), (1, numbered(3))], vec![1, 0]),
+        ("one epoch, most", vec![(0, numbered(4)), (1, numbered(4)), (1, numbered(4))], vec![1]),
         ("one epoch, equally many", vec![(0, numbered(4)), (1, numbered(4))], vec![0, 1]),
         ("no right", vec![(0, NO_RIGHT.to_vec()), (1, numbered(1)), (0, NO_RIGHT.to_vec())], vec![1, 0]),
         (
             "no right anywhere, most",
             vec![0, 1, 1].into_iter().map(|it| (it, NO_RIGHT.to_vec())).collect(),
-            vec![1, 0],
+            vec![1],
         ),
         ("a word", vec![(0, of_epoch("high")), (1, numbered(1))], vec![1, 0]),
         ("less than zero", vec![(0, of_epoch("-1")), (1, numbered(1))], vec![1, 0]),
@@ -347,7 +347,7 @@ fn a_server_that_hangs_costs_its_share_and_then_the_next_is_dialled() {
         assert!(frozen.asked().len() <= 1, "it is tried again");
         answer
     });
-    assert!(matches!((), ()));
+    assert!(master.asked().contains(&"EVAL".to_owned()));
 }
 
 #[test]
@@ -361,7 +361,8 @@ fn a_sentinel_that_says_nothing_or_trickles_costs_its_share() {
     let master = server("master");
     let good = sentinel(master.address);
     let sentinels = [address(&silent), address(&trickling), good.address];
-    assert!(matches!(with_enough_time(|time| look(&mut connection_by(&sentinels), time)), ()));
+    with_enough_time(|time| look(&mut connection_by(&sentinels), time));
+    assert!(master.asked().contains(&"EVAL".to_owned()));
     // And where there is no other, it ends in time.
     late(&mut connection_by(&[address(&silent)]));
 }

@@ -13,6 +13,7 @@ mod removed_nodes;
 mod rotation;
 mod scripts;
 mod sentinels;
+mod stale_sentinels;
 mod switchover;
 mod tls;
 mod topologies;

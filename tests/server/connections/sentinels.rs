@@ -1,6 +1,7 @@
 //! Sentinels that are distant, silent or gone.
 
 use std::io;
+use std::net::TcpListener;
 
 use harness::command_line::{fails, taskrunner};
 use harness::electors::{MS, leads};
@@ -121,4 +122,26 @@ fn a_stop_reports_that_the_first_look_up_of_a_sentinel_hangs() {
     });
     let elector = Elector::builder(store, "g").ttl(500 * MS).start().expect("good options");
     gate.hold(|| _ = elector.stop().expect_err("a thread is left"));
+}
+
+#[test]
+fn a_call_does_not_wait_for_polls_that_are_stuck_in_an_outage_that_has_ended() {
+    let ([primary, sentinel], sentinels) = watched::<3>();
+    let client = Client::builder(url_through(&sentinels), "tasks").task("note");
+    // Shorter than the 2 s of a poll.
+    let client = client.call_limit(1500 * MS).connect().expect("good options");
+    eventually(CAP, || client.dispatch("note", &0));
+
+    // Connections that were opened during the outage never get an answer, as if their packets were lost.
+    let black_hole = TcpListener::bind("127.0.0.1:0").expect("a port");
+    black_hole.set_nonblocking(true).expect("a socket");
+    for proxy in &sentinels {
+        proxy.retarget(black_hole.local_addr().expect("an address"));
+        proxy.reset_all();
+    }
+    let _stuck = [(); 3].map(|()| eventually(CAP, || black_hole.accept()));
+    sentinels.iter().for_each(|proxy| proxy.retarget(sentinel.address()));
+
+    primary.command(&["CLIENT", "KILL", "TYPE", "normal"]);
+    client.dispatch("note", &1).expect("it is dispatched");
 }

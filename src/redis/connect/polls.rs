@@ -1,0 +1,197 @@
+//! Polls the Sentinels. No other code talks to them.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use redis::{Cmd, Value, cmd};
+
+use super::Connector;
+use super::handshake::{Handshake, field, text};
+use crate::base::Instant;
+use crate::redis::deadline::Deadline;
+use crate::redis::endpoint::poller::{Poller, Pollers, SentinelPoller};
+use crate::redis::endpoint::primary::votes::{PollResult, Vote};
+use crate::redis::endpoint::sentinel::Sentinels;
+use crate::redis::endpoint::server::Address;
+use crate::redis::error::{CallError, ErrorClass, Outcome};
+use crate::redis::server_error::{is_unknown_command, shortened};
+use crate::redis::wire::stream::Stream;
+
+/// How long a routine poll of a Sentinel may take, connecting included.
+const POLL_LIMIT: Duration = Duration::from_secs(2);
+
+/// How long a poll may take for a call with a long time limit. All other calls wait for the same poll.
+const LONGEST_POLL: Duration = Duration::from_secs(10);
+
+/// How long a poll waits on an open connection before it tries a new one.
+const KEPT_LIMIT: Duration = Duration::from_secs(1);
+
+/// The pause after a poll that failed.
+const POLL_BACKOFF: Duration = Duration::from_secs(1);
+
+/// One Sentinel, and the way to reach it.
+struct PolledSentinel {
+    connector: Connector,
+    sentinels: Arc<Sentinels>,
+    number: usize,
+}
+
+impl Connector {
+    pub(super) fn start_pollers(&self, sentinels: &Arc<Sentinels>, call: &Deadline) -> io::Result<Pollers> {
+        let pollers = (0..sentinels.servers.len()).map(|number| self.start_poller(sentinels, number, call));
+        Ok(Pollers::new(pollers.collect::<io::Result<_>>()?))
+    }
+
+    /// Starts polling the Sentinel with this number.
+    ///
+    /// The first poll ends a little before the deadline of this `call`, so that the call can say what took too long.
+    fn start_poller(
+        &self,
+        sentinels: &Arc<Sentinels>,
+        number: usize,
+        call: &Deadline,
+    ) -> io::Result<SentinelPoller> {
+        let mut endpoint = self.endpoint.clone();
+        // That login is for the servers only.
+        endpoint.login = None;
+        let interval = endpoint.poll_interval;
+        let connector = Self::new(endpoint, self.usage);
+        let lookups = connector.shared.lookups.clone();
+        let sentinel = Arc::new(PolledSentinel { connector, sentinels: Arc::clone(sentinels), number });
+        let extra_poll = Arc::new({
+            let sentinel = Arc::clone(&sentinel);
+            move |end: &Deadline| sentinel.extra_poll(end)
+        });
+
+        let mut first_limit = call.remaining().map(|left| left / 10 * 9);
+        let mut kept = None;
+        let thread = Poller::start(interval, move |end| {
+            let limit = sentinel.sentinels.requested_poll_limit().clamp(POLL_LIMIT, LONGEST_POLL);
+            sentinel
+                .poll(&mut kept, &end.at_most(first_limit.take().map_or(limit, |first| first.min(limit))));
+            // Only a poll that succeeds keeps its connection.
+            if kept.is_some() { interval } else { POLL_BACKOFF.max(interval) }
+        })?;
+        Ok(SentinelPoller { thread, lookups, extra_poll })
+    }
+}
+
+impl PolledSentinel {
+    fn poll(&self, kept: &mut Option<Stream>, deadline: &Deadline) {
+        let Self { sentinels, number, .. } = self;
+        let began_at = Instant::now();
+        sentinels.set_running_since(*number, Some(began_at));
+        let answer = self.ask(kept, deadline);
+        sentinels.set_running_since(*number, None);
+
+        match answer {
+            // A stop says nothing about the Sentinel.
+            _ if deadline.is_operation_over() => {}
+            Ok(named) => sentinels.record(*number, began_at, named, None),
+            Err(error) => {
+                let result =
+                    if deadline.remaining().is_some() { PollResult::Refused } else { PollResult::TimedOut };
+                sentinels.record(*number, began_at, result, Some(error.at_sentinel()));
+            }
+        }
+    }
+
+    /// Asks over a new connection, beside a regular poll. That one reports any failure.
+    fn extra_poll(&self, end: &Deadline) {
+        let began_at = Instant::now();
+        if let Ok(named) = self.ask(&mut None, &end.at_most(LONGEST_POLL)) {
+            self.sentinels.record(self.number, began_at, named, None);
+        }
+    }
+
+    /// Asks for the primary, over the `kept` connection if that still works. A new connection is left there.
+    fn ask(&self, kept: &mut Option<Stream>, deadline: &Deadline) -> Result<PollResult, CallError> {
+        let sentinel = &self.sentinels.servers[self.number];
+        let primary = &self.sentinels.primary;
+        if let Some(stream) = kept.take() {
+            let deadline = deadline.at_most(KEPT_LIMIT);
+            let mut handshake = self.connector.handshake(sentinel, stream, &deadline);
+            if let Ok(vote) = handshake.ask_again(primary) {
+                *kept = Some(handshake.stream);
+                return Ok(PollResult::Named { vote, is_same_connection: true });
+            }
+        }
+        let (vote, stream) =
+            self.connector.open(&sentinel.address, sentinel.tls, deadline, |stream, deadline| {
+                let mut handshake = self.connector.handshake(sentinel, stream, deadline);
+                Ok((handshake.ask(primary)?, handshake.stream))
+            })?;
+        *kept = Some(stream);
+        Ok(PollResult::Named { vote, is_same_connection: false })
+    }
+}
+
+impl Handshake<'_> {
+    /// Logs in to a Sentinel, and asks it for the primary of this name and the epoch of its configuration.
+    ///
+    /// A Sentinel without a login of its own gets the servers' password only after it has answered `NOAUTH`.
+    fn ask(&mut self, primary: &str) -> Result<Vote, CallError> {
+        let mut replies = self.send_questions(self.auth(), primary)?;
+        if matches!(replies.last(), Some(Value::ServerError(error)) if error.code() == "NOAUTH") {
+            const ADVICE: &str = "give the Sentinels' login as ?sentinel_username=USER&sentinel_password=PASSWORD \
+                in a redis-sentinel:// URL, or in the URLs for RedisStore::sentinel";
+            let refused = |what: &str| {
+                let message = format!("the Sentinel {} {what}; {ADVICE}", self.server.address);
+                CallError::new(Outcome::NotSent, ErrorClass::Permanent, message).with_login_refused(true)
+            };
+            let missing = refused("needs a password (NOAUTH)");
+            let wrong = refused("rejected the servers' login");
+            let login = self.servers_login.ok_or(missing)?;
+            replies = self
+                .send_questions(Some(login.auth()), primary)
+                .map_err(|error| if error.is_login_refused() { wrong.with_source(error) } else { error })?;
+        }
+        self.read_answers(replies, primary)
+    }
+
+    /// Repeats [`ask`](Self::ask) on a connection that is logged in.
+    fn ask_again(&mut self, primary: &str) -> Result<Vote, CallError> {
+        let replies = self.send_questions(None, primary)?;
+        self.read_answers(replies, primary)
+    }
+
+    /// Sends the two questions, after `auth` if it is given, and returns their replies.
+    fn send_questions(&mut self, auth: Option<Cmd>, primary: &str) -> Result<Vec<Value>, CallError> {
+        let auths = auth.iter().len();
+        // During a failover only the second reply names the promoted server. In this order an old server never comes with
+        // a new epoch, whatever happens between the two.
+        let questions =
+            ["MASTER", "GET-MASTER-ADDR-BY-NAME"].map(|it| cmd("SENTINEL").arg(it).arg(primary).take());
+        let commands: Vec<_> = auth.into_iter().chain(questions).collect();
+        let mut replies = self.exchange(&commands)?;
+        self.expect_ok("AUTH", replies.drain(..auths))?;
+        Ok(replies)
+    }
+
+    fn read_answers(&self, replies: Vec<Value>, primary: &str) -> Result<Vote, CallError> {
+        let mut replies = replies.into_iter();
+        // A user may lack the right to ask for the epoch.
+        let epoch = replies.next().and_then(|reply| field(&reply, "config-epoch")?.parse().ok());
+        match replies.next().unwrap_or_default() {
+            Value::ServerError(error) if is_unknown_command(&error) => Err(self.error(
+                ErrorClass::Permanent,
+                "is not a Sentinel; name the Sentinels, not the servers that they watch",
+            )),
+            Value::ServerError(error) => Err(self.refused("SENTINEL GET-MASTER-ADDR-BY-NAME", &error)),
+            Value::Nil => {
+                let what = format!("is a Sentinel that watches no primary named {:?}", shortened(primary));
+                Err(self.error(ErrorClass::Permanent, &what))
+            }
+            reply => host_and_port(&reply)
+                .map(|server| Vote { server, epoch: epoch.unwrap_or_default() })
+                .ok_or_else(|| self.error(ErrorClass::Transient, "gave an invalid address for the primary")),
+        }
+    }
+}
+
+fn host_and_port(reply: &Value) -> Option<Address> {
+    let Value::Array(items) = reply else { return None };
+    let [host, port] = &items[..] else { return None };
+    Address::parse(text(host)?, text(port)?)
+}

@@ -1,0 +1,299 @@
+//! Runs the real choice of a server through random faults, and through the set-ups that must get a particular server.
+//!
+//! In every run, [`World::run`] checks that no client uses an outvoted server.
+
+mod world;
+
+use std::cell::Cell;
+
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use servers::rounds;
+
+use self::world::Health::{Dead, Stalled, Up};
+use self::world::{ModelSentinel, Named, SERVERS, TICK, Verdict, World, is_outvoted, rank};
+use super::Rule;
+
+/// How long clients may take to agree, in milliseconds.
+const SETTLES_IN: u64 = 8000;
+
+const REAL: usize = 1;
+const STALE: usize = 0;
+const PROMOTED: usize = 2;
+
+type Story = fn(&mut StdRng) -> Verdict;
+
+const SET_UPS: [(&str, Story); 9] = [
+    ("an outage beside a stale Sentinel", outage_beside_a_stale_sentinel),
+    ("good Sentinels that restart", good_sentinels_restart),
+    ("distant good Sentinels", distant_good_sentinels),
+    ("one against one", one_against_one),
+    ("rebuilt Sentinels", all_are_rebuilt),
+    ("a dead server with the highest epoch", highest_epoch_is_dead),
+    ("one Sentinel knows of a failover", one_knows_of_a_failover),
+    ("only a minority is reachable", only_a_minority_is_reachable),
+    ("hidden epochs", hidden_epochs),
+];
+
+thread_local! {
+    static SWITCHED_OFF: Cell<&'static [Rule]> = const { Cell::new(&[]) };
+}
+
+impl Rule {
+    pub(super) fn applies(self) -> bool {
+        !SWITCHED_OFF.get().contains(&self)
+    }
+}
+
+#[test]
+fn after_random_faults_all_clients_use_the_best_server_that_works() {
+    assert_eq!(try_seeds(rounds(20_000, 60), random_faults), Ok(()));
+}
+
+#[test]
+fn each_set_up_gets_its_server() {
+    for (name, story) in SET_UPS {
+        assert_eq!(try_seeds(rounds(500, 8), story), Ok(()), "{name}");
+    }
+}
+
+#[test]
+fn the_model_fails_without_any_one_rule() {
+    let cases: [(&[Rule], Story); 8] = [
+        (&[Rule::OutvotedIsBarred], random_faults),
+        (&[Rule::FallsBack], random_faults),
+        (&[Rule::FallbackEnds], one_against_one),
+        (&[Rule::VoteStands], random_faults),
+        (&[Rule::VoteLapses], random_faults),
+        (&[Rule::VoteFollows], only_a_minority_is_reachable),
+        (&[Rule::HearsAll], one_knows_of_a_failover),
+        (&[Rule::FirstWaitsLonger], distant_good_sentinels),
+    ];
+    for (rules, story) in cases {
+        SWITCHED_OFF.set(rules);
+        assert!(try_seeds(500, story).is_err(), "nothing needs {rules:?}");
+    }
+}
+
+#[test]
+fn the_model_finds_the_fault_of_a_client_that_takes_any_server_and_stays() {
+    SWITCHED_OFF.set(&[Rule::OutvotedIsBarred, Rule::FallbackEnds, Rule::VoteStands, Rule::FirstWaitsLonger]);
+    let broken = try_seeds(1, outage_beside_a_stale_sentinel).expect_err("it moves to the stale server");
+    assert!(broken.contains("outvoted server 0"), "{broken}");
+}
+
+fn try_seeds(count: u64, story: Story) -> Verdict {
+    (0..count).try_for_each(|seed| {
+        story(&mut StdRng::seed_from_u64(seed)).map_err(|it| format!("seed {seed}: {it}"))
+    })
+}
+
+fn random_faults(rng: &mut StdRng) -> Verdict {
+    let count = rng.random_range(1..=5);
+    let mut world = world_of(&vec![(STALE, 0); count], rng);
+    let hides_epochs = rng.random_ratio(1, 5);
+    each(&mut world, |sentinel| sentinel.hides_epoch = hides_epochs);
+    world.start_client(0);
+
+    // Each configuration so far, the present one last.
+    let mut history = vec![(STALE, 0)];
+    for _ in 0..rng.random_range(1..25) {
+        world.run(rng.random_range(0..15) * TICK)?;
+        inject_fault(&mut world, &mut history, rng);
+    }
+
+    // What is broken by now stays so, except that Sentinels usually return.
+    if rng.random_ratio(2, 3) {
+        each(&mut world, |sentinel| sentinel.health = Up);
+    } else {
+        world.run_for_minutes()?;
+    }
+    world.start_client(0);
+    world.run(SETTLES_IN)?;
+    all_use_the_best(&world)
+}
+
+fn inject_fault(world: &mut World, history: &mut Vec<Named>, rng: &mut StdRng) {
+    let present = history[history.len() - 1];
+    let past = history[rng.random_range(0..history.len())];
+    let number = rng.random_range(0..world.site.sentinels.len());
+    let sentinel = &mut world.site.sentinels[number];
+    let health = [Up, Stalled, Dead][rng.random_range(0..3)];
+    match rng.random_range(0..16) {
+        // A failover, of which one Sentinel knows.
+        0 | 1 => {
+            sentinel.names = ((present.0 + rng.random_range(1..SERVERS)) % SERVERS, present.1 + 1);
+            history.push(sentinel.names);
+        }
+        // The others lag, until one or all of them learn of it.
+        2 | 3 => sentinel.names = present,
+        4 => each(world, |sentinel| sentinel.names = present),
+        5..=7 => sentinel.health = health,
+        // A restart with old state, or with fresh state.
+        8 => sentinel.restart(past),
+        9 => sentinel.restart((present.0, 0)),
+        // All are rebuilt.
+        10 => {
+            let fresh = (rng.random_range(0..SERVERS), 0);
+            each(world, |sentinel| sentinel.restart(fresh));
+            history.push(fresh);
+        }
+        11 | 12 => world.site.servers[present.0] = health,
+        13 => world.site.servers[past.0] = health,
+        14 => world.start_client(if rng.random() { 0 } else { rng.random() }),
+        _ => world.clients[0].close(0),
+    }
+}
+
+/// Each client uses the best working server that is not outvoted among the Sentinels that it hears. So clients that
+/// hear the same ones agree, unless two servers rank the same.
+fn all_use_the_best(world: &World) -> Verdict {
+    let site = &world.site;
+    for client in &world.clients {
+        let heard = site
+            .sentinels
+            .iter()
+            .enumerate()
+            .filter(|(number, it)| client.reaches(*number) && it.health == Up);
+        let votes = Vec::from_iter(heard.map(|(_, sentinel)| sentinel.answer()));
+        let named = votes.iter().map(|(server, _)| *server);
+        let usable = named.filter(|server| site.servers[*server] == Up && !is_outvoted(*server, &votes));
+        let best = usable.map(|server| rank(server, &votes)).max();
+
+        let used = client.servers();
+        if !votes.is_empty() && used.map(|server| Some(rank(server?, &votes))) != [best; 2] {
+            return Err(format!("a client that hears {votes:?} has settled on {used:?}, in {site:?}"));
+        }
+    }
+    Ok(())
+}
+
+fn outage_beside_a_stale_sentinel(rng: &mut StdRng) -> Verdict {
+    let mut world = beside_a_stale_sentinel(rng.random_range(2..=4), rng);
+    settles_on(REAL, &mut world)?;
+    world.site.servers[REAL] = if rng.random() { Stalled } else { Dead };
+    world.start_client(0);
+    world.run(SETTLES_IN)?;
+    world.site.servers[REAL] = Up;
+    settles_on(REAL, &mut world)?;
+    never_used(STALE, &world)
+}
+
+fn good_sentinels_restart(rng: &mut StdRng) -> Verdict {
+    let mut world = beside_a_stale_sentinel(rng.random_range(1..=4), rng);
+    settles_on(REAL, &mut world)?;
+    for sentinel in world.site.sentinels.iter_mut().filter(|it| it.names.0 == REAL) {
+        sentinel.health = if rng.random() { Stalled } else { Dead };
+    }
+    world.run(SETTLES_IN)?;
+    world.clients[0].close(0);
+    all_use_within(SETTLES_IN, REAL, &mut world)?;
+    never_used(STALE, &world)
+}
+
+fn distant_good_sentinels(rng: &mut StdRng) -> Verdict {
+    let mut world = beside_a_stale_sentinel(rng.random_range(1..=4), rng);
+    for sentinel in world.site.sentinels.iter_mut().filter(|it| it.names.0 == REAL) {
+        sentinel.round_trip = rng.random_range(3..=12) * TICK;
+    }
+    settles_on(REAL, &mut world)?;
+    never_used(STALE, &world)
+}
+
+fn one_against_one(rng: &mut StdRng) -> Verdict {
+    let mut world = beside_a_stale_sentinel(1, rng);
+    world.site.servers[REAL] = if rng.random() { Stalled } else { Dead };
+    settles_on(STALE, &mut world)?;
+    world.site.servers[REAL] = Up;
+    settles_on(REAL, &mut world)
+}
+
+fn all_are_rebuilt(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&vec![(STALE, 7); rng.random_range(1..=5)], rng);
+    settles_on(STALE, &mut world)?;
+    each(&mut world, |sentinel| sentinel.health = Dead);
+    world.run(rng.random_range(0..30) * TICK)?;
+    each(&mut world, |sentinel| sentinel.restart((REAL, 0)));
+    settles_on(REAL, &mut world)
+}
+
+fn highest_epoch_is_dead(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&[(STALE, 7), (REAL, 0), (REAL, 0)][..rng.random_range(2..=3)], rng);
+    world.site.servers[STALE] = if rng.random() { Stalled } else { Dead };
+    settles_on(REAL, &mut world)?;
+    // The stale Sentinel's repeated answers close nothing.
+    (0..30).try_for_each(|_| all_use_within(TICK, REAL, &mut world))
+}
+
+fn one_knows_of_a_failover(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&vec![(REAL, 1); rng.random_range(1..=5)], rng);
+    settles_on(REAL, &mut world)?;
+    world.site.sentinels[0].names = (PROMOTED, 2);
+    world.site.sentinels[0].round_trip = 4 * TICK;
+    all_use_within(1500, PROMOTED, &mut world)?;
+
+    world.clients.clear();
+    settles_on(PROMOTED, &mut world)?;
+    never_used(REAL, &world)
+}
+
+fn only_a_minority_is_reachable(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&vec![(REAL, 1); rng.random_range(2..=5)], rng);
+    let hides_epochs = rng.random();
+    each(&mut world, |sentinel| sentinel.hides_epoch = hides_epochs);
+    settles_on(REAL, &mut world)?;
+    for sentinel in &mut world.site.sentinels[1..] {
+        sentinel.health = Stalled;
+    }
+    settles_on(REAL, &mut world)?;
+    each(&mut world, |sentinel| sentinel.names = (PROMOTED, 2));
+    all_use_within(1500, PROMOTED, &mut world)
+}
+
+fn hidden_epochs(rng: &mut StdRng) -> Verdict {
+    let mut world = beside_a_stale_sentinel(rng.random_range(2..=4), rng);
+    each(&mut world, |sentinel| sentinel.hides_epoch = true);
+    settles_on(REAL, &mut world)?;
+    never_used(STALE, &world)?;
+    for sentinel in world.site.sentinels.iter_mut().filter(|it| it.names.0 == REAL) {
+        sentinel.names = (PROMOTED, 2);
+    }
+    all_use_within(1500, PROMOTED, &mut world)
+}
+
+/// Sentinels with these votes, which begin at a random position in the URL.
+fn world_of(votes: &[Named], rng: &mut StdRng) -> World {
+    let mut sentinels =
+        Vec::from_iter(votes.iter().map(|names| ModelSentinel::new(*names, rng.random_range(0..=2) * TICK)));
+    sentinels.rotate_left(rng.random_range(0..votes.len()));
+    World::new(sentinels)
+}
+
+fn beside_a_stale_sentinel(good: usize, rng: &mut StdRng) -> World {
+    world_of(&[vec![(STALE, 0)], vec![(REAL, 1); good]].concat(), rng)
+}
+
+fn each(world: &mut World, change: impl FnMut(&mut ModelSentinel)) {
+    world.site.sentinels.iter_mut().for_each(change);
+}
+
+/// Starts another client, and checks that all then use this server.
+fn settles_on(server: usize, world: &mut World) -> Verdict {
+    world.start_client(0);
+    all_use_within(SETTLES_IN, server, world)
+}
+
+fn all_use_within(time: u64, server: usize, world: &mut World) -> Verdict {
+    world.run(time)?;
+    match world.clients.iter().map(|client| client.servers()).find(|used| *used != [Some(server); 2]) {
+        Some(used) => Err(format!("a client uses {used:?} instead of server {server}, in {:?}", world.site)),
+        None => Ok(()),
+    }
+}
+
+fn never_used(server: usize, world: &World) -> Verdict {
+    match world.clients.iter().any(|client| client.has_used[server]) {
+        true => Err(format!("a client has used server {server}, in {:?}", world.site)),
+        false => Ok(()),
+    }
+}

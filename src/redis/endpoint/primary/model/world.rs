@@ -1,0 +1,309 @@
+//! Servers, Sentinels and clients in virtual time. The clients run the real rules, and imitate only the I/O.
+//!
+//! Times are in milliseconds, and servers and Sentinels are known by their numbers.
+
+use super::super::PrimaryChoice;
+use super::super::search::{PrimarySearch, SearchStep};
+use super::super::votes::{PollResult, Vote};
+use crate::base::Instant;
+use crate::redis::endpoint::server::Address;
+
+pub(super) const SERVERS: usize = 4;
+pub(super) const TICK: u64 = 100;
+/// As the guide states it.
+pub(super) const VOTE_LASTS: u64 = 180_000;
+/// The limit of a call, a poll and a probe.
+const LIMIT: u64 = 2000;
+const POLL_PAUSE: u64 = 200;
+/// The pause after a probe, and after a poll that has failed.
+const BACKOFF: u64 = 1000;
+
+/// The error says which promise was broken.
+pub(super) type Verdict = Result<(), String>;
+
+/// A server, and an epoch.
+pub(super) type Named = (usize, u64);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Health {
+    Up,
+    /// It answers nothing, and its connections stay open.
+    Stalled,
+    /// It refuses connections.
+    Dead,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct ModelSentinel {
+    pub(super) names: Named,
+    pub(super) health: Health,
+    pub(super) round_trip: u64,
+    /// Whether its ACL hides the epoch.
+    pub(super) hides_epoch: bool,
+    restarts: u32,
+}
+
+#[derive(Debug)]
+pub(super) struct Site {
+    pub(super) now: u64,
+    pub(super) servers: [Health; SERVERS],
+    pub(super) sentinels: Vec<ModelSentinel>,
+}
+
+pub(super) struct World {
+    pub(super) site: Site,
+    pub(super) clients: Vec<ModelClient>,
+}
+
+/// A process with two connections, which it opens again whenever they close.
+pub(super) struct ModelClient {
+    /// A bit for each Sentinel that it cannot reach.
+    pub(super) cut_off: u8,
+    /// Each server that it has ever used.
+    pub(super) has_used: [bool; SERVERS],
+    /// A connection's handle is its index in `links`.
+    choice: PrimaryChoice<usize>,
+    links: [Link; 2],
+    pollers: Vec<ModelPoller>,
+    probe_at: u64,
+}
+
+#[derive(Clone, Default)]
+struct ModelPoller {
+    /// When the present or the next poll begins.
+    begins_at: u64,
+    /// The Sentinel's number of restarts at the last poll, if that has succeeded.
+    connected_to: Option<u32>,
+    /// The last answer and its time. The checks use this, and not what the rules have kept.
+    heard: Option<(Named, u64)>,
+}
+
+enum Link {
+    Closed,
+    Searching(Searching),
+    Open(usize),
+}
+
+struct Searching {
+    search: PrimarySearch<usize>,
+    end: u64,
+    /// The last server that it was told to connect to.
+    server: usize,
+    /// Set while it connects.
+    connects_until: Option<u64>,
+}
+
+impl ModelSentinel {
+    pub(super) fn new(names: Named, round_trip: u64) -> Self {
+        Self { names, health: Health::Up, round_trip, hides_epoch: false, restarts: 0 }
+    }
+
+    pub(super) fn restart(&mut self, names: Named) {
+        self.names = names;
+        self.health = Health::Up;
+        self.restarts += 1;
+    }
+
+    pub(super) fn answer(&self) -> Named {
+        (self.names.0, if self.hides_epoch { 0 } else { self.names.1 })
+    }
+}
+
+impl World {
+    pub(super) fn new(sentinels: Vec<ModelSentinel>) -> Self {
+        Self { site: Site { now: 0, servers: [Health::Up; SERVERS], sentinels }, clients: Vec::new() }
+    }
+
+    pub(super) fn start_client(&mut self, cut_off: u8) {
+        let Site { now, ref sentinels, .. } = self.site;
+        self.clients.push(ModelClient {
+            cut_off,
+            has_used: [false; SERVERS],
+            choice: PrimaryChoice::new(sentinels.len()),
+            links: [Link::Closed, Link::Closed],
+            pollers: vec![ModelPoller { begins_at: now + TICK, ..ModelPoller::default() }; sentinels.len()],
+            probe_at: now,
+        });
+    }
+
+    /// Lets this much time pass. Fails as soon as a client uses an outvoted server.
+    pub(super) fn run(&mut self, time: u64) -> Verdict {
+        for _ in 0..time / TICK {
+            self.site.now += TICK;
+            for client in &mut self.clients {
+                client.tick(&self.site);
+                client.check_votes().map_err(|broken| format!("{broken}, in {:?}", self.site))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Lets the votes of silent Sentinels lapse, without simulating most of the time.
+    pub(super) fn run_for_minutes(&mut self) -> Verdict {
+        for _ in 0..2 {
+            self.site.now += VOTE_LASTS / 2;
+            self.run(2 * LIMIT)?;
+        }
+        Ok(())
+    }
+}
+
+impl ModelClient {
+    /// The server of each connection.
+    pub(super) fn servers(&self) -> [Option<usize>; 2] {
+        self.links.each_ref().map(|link| if let Link::Open(server) = link { Some(*server) } else { None })
+    }
+
+    pub(super) fn reaches(&self, sentinel: usize) -> bool {
+        self.cut_off & (1 << sentinel) == 0
+    }
+
+    pub(super) fn close(&mut self, link: usize) {
+        self.links[link] = Link::Closed;
+        self.evict();
+    }
+
+    fn tick(&mut self, site: &Site) {
+        for sentinel in 0..self.pollers.len() {
+            self.poll(sentinel, site);
+        }
+        if self.probe_at <= site.now {
+            self.probe(site);
+        }
+        for link in 0..self.links.len() {
+            self.advance(link, site);
+        }
+    }
+
+    fn poll(&mut self, number: usize, site: &Site) {
+        let sentinel = &site.sentinels[number];
+        let health = if self.reaches(number) { sentinel.health } else { Health::Stalled };
+        let takes = if health == Health::Stalled { LIMIT } else { sentinel.round_trip };
+        if site.now < self.pollers[number].begins_at + takes {
+            return;
+        }
+
+        let result = match health {
+            Health::Up => {
+                let (server, epoch) = sentinel.answer();
+                let is_same_connection = self.pollers[number].connected_to == Some(sentinel.restarts);
+                self.hear(number, (server, epoch), is_same_connection, site.now);
+                PollResult::Named { vote: Vote { server: address(server), epoch }, is_same_connection }
+            }
+            Health::Stalled => PollResult::TimedOut,
+            Health::Dead => PollResult::Refused,
+        };
+        let poller = &mut self.pollers[number];
+        poller.connected_to = (health == Health::Up).then_some(sentinel.restarts);
+        poller.begins_at = site.now + if health == Health::Up { POLL_PAUSE } else { BACKOFF };
+        self.choice.record(number, result, Instant::from_millis(site.now));
+        self.evict();
+    }
+
+    fn hear(&mut self, number: usize, new: Named, is_same_connection: bool, now: u64) {
+        for poller in &mut self.pollers {
+            poller.heard.take_if(|(_, at)| *at + VOTE_LASTS <= now);
+        }
+        let old = self.pollers[number].heard.replace((new, now)).map(|((server, _), _)| server);
+        if is_same_connection && old != Some(new.0) {
+            let unreachable = self.pollers.iter_mut().filter(|poller| poller.connected_to.is_none());
+            for (named, _) in unreachable.flat_map(|poller| &mut poller.heard) {
+                if Some(named.0) == old {
+                    *named = new;
+                }
+            }
+        }
+    }
+
+    fn probe(&mut self, site: &Site) {
+        self.probe_at = site.now + BACKOFF;
+        for server in self.choice.servers_to_probe() {
+            match site.servers[number_of(&server)] {
+                Health::Up => self.choice.note_working(&server),
+                Health::Stalled => self.probe_at += LIMIT,
+                Health::Dead => {}
+            }
+            self.evict();
+        }
+    }
+
+    /// Takes at most one step with this connection.
+    fn advance(&mut self, link: usize, site: &Site) {
+        let now = Instant::from_millis(site.now);
+        match &mut self.links[link] {
+            Link::Open(server) if site.servers[*server] == Health::Up => {}
+            Link::Open(_) => self.close(link),
+            Link::Closed => {
+                let search = PrimarySearch::new(now);
+                self.links[link] = Link::Searching(Searching {
+                    search,
+                    end: site.now + LIMIT,
+                    server: 0,
+                    connects_until: None,
+                });
+                self.advance(link, site);
+            }
+            Link::Searching(Searching { search, end, server, connects_until }) => {
+                if let Some(until) = *connects_until {
+                    match site.servers[*server] {
+                        Health::Up => search.connected(address(*server), link, now),
+                        Health::Stalled if site.now < until => return,
+                        Health::Stalled | Health::Dead => search.failed(address(*server)),
+                    }
+                    *connects_until = None;
+                }
+                match search.next(&mut self.choice, now, Instant::from_millis(*end)) {
+                    SearchStep::Ask => {
+                        for poller in &mut self.pollers {
+                            poller.begins_at = poller.begins_at.min(site.now);
+                        }
+                    }
+                    SearchStep::AwaitFirstVote | SearchStep::AwaitOthers { .. } => {}
+                    SearchStep::Connect { server: next, parts } => {
+                        *server = number_of(&next);
+                        *connects_until = Some(site.now + end.saturating_sub(site.now) / parts as u64);
+                    }
+                    SearchStep::Use { .. } => {
+                        self.has_used[*server] = true;
+                        self.links[link] = Link::Open(*server);
+                        self.evict();
+                    }
+                    SearchStep::GiveUp(_) => self.close(link),
+                }
+            }
+        }
+    }
+
+    fn evict(&mut self) {
+        for link in self.choice.evict(|link| matches!(self.links[*link], Link::Open(_))) {
+            self.links[link] = Link::Closed;
+        }
+    }
+
+    fn check_votes(&self) -> Verdict {
+        let votes = Vec::from_iter(self.pollers.iter().filter_map(|poller| Some(poller.heard?.0)));
+        match self.servers().into_iter().flatten().find(|server| is_outvoted(*server, &votes)) {
+            Some(server) => Err(format!("a client uses the outvoted server {server} against {votes:?}")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A server's highest epoch, and its number of votes.
+pub(super) fn rank(server: usize, votes: &[Named]) -> (Option<u64>, usize) {
+    let epochs = votes.iter().filter(|(named, _)| *named == server).map(|(_, epoch)| *epoch);
+    (epochs.clone().max(), epochs.count())
+}
+
+pub(super) fn is_outvoted(server: usize, votes: &[Named]) -> bool {
+    let own = rank(server, votes);
+    votes.iter().filter(|(other, _)| *other != server && rank(*other, votes) > own).count() > own.1
+}
+
+fn address(server: usize) -> Address {
+    Address::Tcp { host: String::new(), port: server as u16 }
+}
+
+fn number_of(server: &Address) -> usize {
+    (0..SERVERS).find(|number| address(*number) == *server).expect("one of the model's servers")
+}

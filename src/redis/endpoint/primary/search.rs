@@ -1,0 +1,175 @@
+//! The steps by which a new connection finds its server: ask the Sentinels, wait for them, and connect.
+
+use std::mem;
+
+use super::{OpenConnection, PrimaryChoice, Rule};
+use crate::base::Instant;
+use crate::redis::endpoint::server::Address;
+
+/// Once one Sentinel has named a server, the others get this part of the time left.
+const LATE_PARTS: u32 = 4;
+
+/// If the first choice is in doubt, they also get this part of what is left after connecting. The rest is for the call.
+const DOUBT_PARTS: u32 = 2;
+
+/// One attempt to connect to the primary.
+#[derive(Debug)]
+pub(in crate::redis) struct PrimarySearch<C> {
+    stage: SearchStage<C>,
+    /// When it last asked the Sentinels.
+    asked_at: Instant,
+    /// The servers that it has tried in vain. It tries none of them again.
+    failed: Vec<Address>,
+    tries: usize,
+    /// The numbers of the Sentinels that it last waited for in vain.
+    unanswered: Vec<usize>,
+}
+
+/// What the caller does next. After each of the first four, it asks for another step.
+#[derive(Debug)]
+pub(in crate::redis) enum SearchStep {
+    /// Poll all Sentinels now.
+    Ask,
+    /// No Sentinel has named a server yet. Wait until a poll ends, for all the time left.
+    AwaitFirstVote,
+    /// Wait until a poll ends, but no longer than this.
+    AwaitOthers {
+        until: Instant,
+    },
+    /// Connect within one of `parts` equal parts of the time left, and report that to `connected` or `failed`.
+    Connect {
+        server: Address,
+        parts: usize,
+    },
+    /// Use the last connection.
+    Use {
+        is_fallback: bool,
+    },
+    GiveUp(SearchFailure),
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(in crate::redis) enum SearchFailure {
+    /// No Sentinel has named a server since they were last asked.
+    NoVote,
+    /// Each eligible server has failed, or was replaced while we connected.
+    NoServer,
+}
+
+#[derive(Debug)]
+enum SearchStage<C> {
+    Asking,
+    FirstVote,
+    OtherVotes { until: Instant },
+    Connected { server: Address, handle: C, at: Instant },
+}
+
+impl<C> PrimarySearch<C> {
+    pub(in crate::redis) fn new(now: Instant) -> Self {
+        Self {
+            stage: SearchStage::Asking,
+            asked_at: now,
+            failed: Vec::new(),
+            tries: 0,
+            unanswered: Vec::new(),
+        }
+    }
+
+    pub(in crate::redis) fn asked_at(&self) -> Instant {
+        self.asked_at
+    }
+
+    pub(in crate::redis) fn unanswered(&self) -> &[usize] {
+        &self.unanswered
+    }
+
+    pub(in crate::redis) fn connected(&mut self, server: Address, handle: C, now: Instant) {
+        self.stage = SearchStage::Connected { server, handle, at: now };
+    }
+
+    /// The Sentinels are then asked again, since they may have promoted another server meanwhile.
+    pub(in crate::redis) fn failed(&mut self, server: Address) {
+        self.failed.push(server);
+        self.stage = SearchStage::Asking;
+    }
+
+    /// The next step. `end` is the caller's deadline, which a stop can move forward.
+    pub(in crate::redis) fn next(
+        &mut self,
+        choice: &mut PrimaryChoice<C>,
+        now: Instant,
+        end: Instant,
+    ) -> SearchStep {
+        let has_time = now < end;
+        let awaited = choice.votes.awaited(self.asked_at);
+        let may_wait = has_time && !awaited.is_empty();
+        match &self.stage {
+            SearchStage::Asking => {
+                self.asked_at = now;
+                self.stage = SearchStage::FirstVote;
+                SearchStep::Ask
+            }
+            SearchStage::FirstVote if choice.votes.count_since(self.asked_at) > 0 => {
+                let until = now + end.saturating_duration_since(now) / LATE_PARTS;
+                self.stage = SearchStage::OtherVotes { until };
+                self.next(choice, now, end)
+            }
+            SearchStage::FirstVote if may_wait => SearchStep::AwaitFirstVote,
+            SearchStage::FirstVote => {
+                self.unanswered = awaited;
+                SearchStep::GiveUp(SearchFailure::NoVote)
+            }
+            &SearchStage::OtherVotes { until } => {
+                if may_wait && now < until && Rule::HearsAll.applies() {
+                    return SearchStep::AwaitOthers { until };
+                }
+                self.unanswered = awaited;
+                // A stop says nothing about a Sentinel.
+                if has_time {
+                    choice.votes.note_silence(self.asked_at, now);
+                }
+                self.try_next_server(choice)
+            }
+            SearchStage::Connected { server, at, .. } => {
+                // The votes may have changed while we connected.
+                if !choice.votes.permit(server, &self.failed) {
+                    return self.try_next_server(choice);
+                }
+                let until = *at + end.saturating_duration_since(*at) / DOUBT_PARTS;
+                let is_in_doubt = choice.votes.is_first_choice_in_doubt(server, self.asked_at);
+                if is_in_doubt && now < until && Rule::FirstWaitsLonger.applies() {
+                    return SearchStep::AwaitOthers { until };
+                }
+                if has_time {
+                    choice.votes.note_choice();
+                }
+                let is_fallback = !choice.votes.better_than(server).is_empty();
+                self.hand_over(choice);
+                SearchStep::Use { is_fallback }
+            }
+        }
+    }
+
+    fn try_next_server(&mut self, choice: &PrimaryChoice<C>) -> SearchStep {
+        let mut untried = choice.votes.eligible();
+        untried.retain(|candidate| !self.failed.contains(&candidate.server));
+        // Enough tries for each Sentinel to name another server, plus one for a promotion.
+        if untried.is_empty() || self.tries > choice.votes.sentinel_count() {
+            return SearchStep::GiveUp(SearchFailure::NoServer);
+        }
+        self.tries += 1;
+        // An equal share for each candidate, and one for a server that is promoted meanwhile.
+        let parts = untried.len() + 1;
+        SearchStep::Connect { server: untried.swap_remove(0).server, parts }
+    }
+
+    /// From now on, `choice` says when the connection must close.
+    fn hand_over(&mut self, choice: &mut PrimaryChoice<C>) {
+        if let SearchStage::Connected { server, handle, .. } =
+            mem::replace(&mut self.stage, SearchStage::Asking)
+        {
+            choice.note_working(&server);
+            choice.connections.push(OpenConnection { handle, server, failed: mem::take(&mut self.failed) });
+        }
+    }
+}

@@ -1,0 +1,281 @@
+//! What each Sentinel has answered, and how the servers rank by that.
+
+use std::cmp::Reverse;
+use std::time::Duration;
+
+use super::Rule;
+use crate::base::Instant;
+use crate::redis::endpoint::server::Address;
+
+/// How long a Sentinel's last answer counts. It outlasts a restart.
+const VOTE_LASTS: Duration = Duration::from_secs(180);
+
+/// For this long after a Sentinel has timed out, nobody waits for it if a majority answers.
+const REST: Duration = Duration::from_secs(10);
+
+/// The server that one Sentinel calls the primary.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::redis) struct Vote {
+    pub(in crate::redis) server: Address,
+    /// The number of that configuration; zero if the ACL hides it.
+    pub(in crate::redis) epoch: u64,
+}
+
+/// How one poll of a Sentinel has ended.
+#[derive(Clone, Debug)]
+pub(in crate::redis) enum PollResult {
+    Named {
+        vote: Vote,
+        /// Whether the previous answer came over the same connection. The Sentinel has then not restarted in between.
+        is_same_connection: bool,
+    },
+    /// It has refused the connection or the question.
+    Refused,
+    TimedOut,
+}
+
+/// A server that Sentinels call the primary.
+#[derive(Clone, Debug)]
+pub(in crate::redis) struct PrimaryCandidate {
+    pub(in crate::redis) server: Address,
+    /// The highest among its votes.
+    pub(in crate::redis) epoch: u64,
+    /// The numbers of the Sentinels that name it.
+    pub(in crate::redis) sentinels: Vec<usize>,
+}
+
+/// The answers of all Sentinels.
+#[derive(Debug)]
+pub(in crate::redis) struct Votes {
+    voters: Vec<Voter>,
+    /// Whether a connection has chosen a server by these votes. They start afresh when all have lapsed.
+    has_chosen: bool,
+}
+
+/// One Sentinel.
+#[derive(Clone, Debug, Default)]
+struct Voter {
+    vote: Option<Vote>,
+    voted_at: Option<Instant>,
+    /// When its last poll ended.
+    polled_at: Option<Instant>,
+    /// Whether that poll failed.
+    has_failed: bool,
+    /// When that poll timed out, or a connection gave up waiting for the next one.
+    silent_at: Option<Instant>,
+}
+
+impl PrimaryCandidate {
+    fn rank(&self) -> (u64, usize) {
+        (self.epoch, self.sentinels.len())
+    }
+}
+
+/// Recording answers.
+impl Votes {
+    pub(super) fn new(sentinels: usize) -> Self {
+        Self { voters: vec![Voter::default(); sentinels], has_chosen: false }
+    }
+
+    pub(super) fn record(&mut self, sentinel: usize, result: PollResult, now: Instant) {
+        let voter = &mut self.voters[sentinel];
+        voter.polled_at = Some(now);
+        voter.has_failed = !matches!(result, PollResult::Named { .. });
+        voter.silent_at = matches!(result, PollResult::TimedOut).then_some(now);
+
+        // Votes change only with an answer, so open connections stay while no Sentinel can be reached.
+        let PollResult::Named { vote, is_same_connection } = result else { return };
+        self.drop_lapsed(now);
+        self.voters[sentinel].voted_at = Some(now);
+        if let Some(old) = self.voters[sentinel].vote.replace(vote.clone())
+            && old.server != vote.server
+            && is_same_connection
+            && Rule::VoteFollows.applies()
+        {
+            self.move_unreachable(&old.server, &vote);
+        }
+    }
+
+    /// Notes that a connection has waited in vain for the Sentinels that have not answered since then.
+    pub(super) fn note_silence(&mut self, since: Instant, now: Instant) {
+        for voter in &mut self.voters {
+            if !voter.has_answered(since) && !voter.is_resting(since) {
+                voter.silent_at = Some(now);
+            }
+        }
+    }
+
+    pub(super) fn note_choice(&mut self) {
+        self.has_chosen = true;
+    }
+
+    fn drop_lapsed(&mut self, now: Instant) {
+        for voter in &mut self.voters {
+            let is_old = voter.voted_at.is_some_and(|at| at + VOTE_LASTS <= now);
+            if (is_old && Rule::VoteLapses.applies()) || (voter.has_failed && !Rule::VoteStands.applies()) {
+                voter.vote = None;
+            }
+        }
+        self.has_chosen &= self.voters.iter().any(|voter| voter.vote.is_some());
+    }
+
+    /// A running Sentinel changes its vote only in a failover, which also outdates the equal votes of others.
+    fn move_unreachable(&mut self, from: &Address, to: &Vote) {
+        for voter in &mut self.voters {
+            if voter.has_failed && voter.vote.as_ref().is_some_and(|vote| vote.server == *from) {
+                voter.vote = Some(to.clone());
+            }
+        }
+    }
+}
+
+/// Ranking servers.
+impl Votes {
+    /// Whether a connection may use this server, after it has tried the `failed` ones in vain.
+    pub(super) fn permit(&self, server: &Address, failed: &[Address]) -> bool {
+        let may_skip = |better: &Address| failed.contains(better) && Rule::FallsBack.applies();
+        self.eligible().iter().any(|it| it.server == *server) && self.better_than(server).iter().all(may_skip)
+    }
+
+    /// All servers that have votes, the best first. Equal ones are in the order of their Sentinels.
+    pub(in crate::redis) fn candidates(&self) -> Vec<PrimaryCandidate> {
+        let mut candidates = Vec::<PrimaryCandidate>::new();
+        for (number, voter) in self.voters.iter().enumerate() {
+            let Some(Vote { server, epoch }) = &voter.vote else { continue };
+            if let Some(candidate) = candidates.iter_mut().find(|it| it.server == *server) {
+                candidate.epoch = candidate.epoch.max(*epoch);
+                candidate.sentinels.push(number);
+            } else {
+                candidates.push(PrimaryCandidate {
+                    server: server.clone(),
+                    epoch: *epoch,
+                    sentinels: vec![number],
+                });
+            }
+        }
+        candidates.sort_by_key(|it| Reverse(it.rank()));
+        candidates
+    }
+
+    /// The candidates that are not outvoted, the best first.
+    pub(super) fn eligible(&self) -> Vec<PrimaryCandidate> {
+        let all = self.candidates();
+        let is_outvoted = |candidate: &PrimaryCandidate| {
+            let better = all.iter().filter(|other| other.rank() > candidate.rank());
+            let against: usize = better.map(|other| other.sentinels.len()).sum();
+            against > candidate.sentinels.len() && Rule::OutvotedIsBarred.applies()
+        };
+        all.iter().filter(|candidate| !is_outvoted(candidate)).cloned().collect()
+    }
+
+    /// The eligible servers that outrank this one.
+    pub(super) fn better_than(&self, server: &Address) -> Vec<Address> {
+        let eligible = self.eligible();
+        let rank = eligible.iter().find(|it| it.server == *server).map(PrimaryCandidate::rank);
+        eligible.into_iter().filter(|other| Some(other.rank()) > rank).map(|other| other.server).collect()
+    }
+
+    /// Whether a Sentinel that answers names another server than the best. One that died with the old primary does not count.
+    pub(in crate::redis) fn disagree(&self) -> bool {
+        let mut dissenters = self.candidates().into_iter().skip(1).flat_map(|it| it.sentinels);
+        dissenters.any(|number| !self.voters[number].has_failed)
+    }
+
+    pub(super) fn of(&self, sentinel: usize) -> Option<&Vote> {
+        self.voters[sentinel].vote.as_ref()
+    }
+}
+
+/// Who has answered.
+impl Votes {
+    pub(super) fn sentinel_count(&self) -> usize {
+        self.voters.len()
+    }
+
+    /// Whether this Sentinel failed or was silent when it was last asked.
+    pub(in crate::redis) fn is_absent(&self, sentinel: usize) -> bool {
+        self.voters[sentinel].has_failed || self.voters[sentinel].silent_at.is_some()
+    }
+
+    /// Whether any Sentinel named a server when it was last asked.
+    pub(in crate::redis) fn is_any_present(&self) -> bool {
+        (0..self.voters.len()).any(|number| self.of(number).is_some() && !self.is_absent(number))
+    }
+
+    /// Whether a poll of this Sentinel has ended since then.
+    pub(in crate::redis) fn was_polled(&self, sentinel: usize, since: Instant) -> bool {
+        self.voters[sentinel].polled_at >= Some(since)
+    }
+
+    /// How many Sentinels have named a server since then.
+    pub(super) fn count_since(&self, since: Instant) -> usize {
+        self.voters.iter().filter(|voter| voter.has_answered(since) && !voter.has_failed).count()
+    }
+
+    /// The numbers of the Sentinels that were asked at `since`, and are still worth waiting for.
+    pub(in crate::redis) fn awaited(&self, since: Instant) -> Vec<usize> {
+        let has_majority = self.count_since(since) > self.voters.len() / 2;
+        let is_done = |voter: &Voter| voter.has_answered(since) || (has_majority && voter.is_resting(since));
+        (0..self.voters.len()).filter(|number| !is_done(&self.voters[*number])).collect()
+    }
+
+    /// Whether this would be the first choice, the server lacks a majority, and a Sentinel without a vote may yet answer.
+    pub(super) fn is_first_choice_in_doubt(&self, server: &Address, since: Instant) -> bool {
+        let votes = self.voters.iter().flat_map(|voter| &voter.vote).filter(|vote| vote.server == *server);
+        let has_majority = votes.count() > self.voters.len() / 2;
+        let is_unheard = |number| self.of(number).is_none() && !self.was_polled(number, since);
+        !self.has_chosen && !has_majority && (0..self.voters.len()).any(is_unheard)
+    }
+}
+
+impl Voter {
+    /// A refusal is an answer. A timeout is not, since the caller may have time for another poll.
+    fn has_answered(&self, since: Instant) -> bool {
+        self.polled_at >= Some(since) && self.silent_at.is_none()
+    }
+
+    fn is_resting(&self, now: Instant) -> bool {
+        self.silent_at.is_some_and(|at| now < at + REST)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sentinel_is_skipped_while_it_rests_and_more_than_half_have_answered() {
+        let moment = Duration::from_nanos(1);
+        for (all, answered, silent_for, is_skipped) in [
+            (3, 2, Some(Duration::ZERO), true),
+            (3, 2, Some(REST - moment), true),
+            (3, 2, Some(REST), false),
+            (3, 2, None, false),
+            (3, 1, Some(Duration::ZERO), false),
+            (2, 1, Some(Duration::ZERO), false),
+            (4, 2, Some(Duration::ZERO), false),
+            (5, 3, Some(Duration::ZERO), true),
+            (1, 0, Some(Duration::ZERO), false),
+        ] {
+            let silent_at = Instant::from_millis(0);
+            let now = silent_at + silent_for.unwrap_or_default();
+            let mut voters = vec![Voter { polled_at: Some(now), ..Voter::default() }; answered];
+            voters.resize(all, Voter { silent_at: silent_for.map(|_| silent_at), ..Voter::default() });
+            let skipped = Votes { voters, has_chosen: true }.awaited(now).is_empty();
+            assert_eq!(skipped, is_skipped, "{answered} of {all} answered, silent for {silent_for:?}");
+        }
+    }
+
+    #[test]
+    fn a_sentinel_that_died_with_the_old_primary_is_no_disagreement() {
+        let now = Instant::from_millis(0);
+        let mut votes = Votes::new(3);
+        for (sentinel, port) in [1, 2, 2].into_iter().enumerate() {
+            let vote = Vote { server: Address::Tcp { host: "redis".to_owned(), port }, epoch: port.into() };
+            votes.record(sentinel, PollResult::Named { vote, is_same_connection: false }, now);
+        }
+        assert!(votes.disagree());
+        votes.record(0, PollResult::Refused, now);
+        assert!(!votes.disagree());
+    }
+}
