@@ -38,4 +38,5 @@ frozen! {
     release_0_1_5
     release_0_1_6
     release_0_1_7
+    release_0_1_8
 }

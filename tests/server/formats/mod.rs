@@ -19,6 +19,7 @@ mod queue;
 mod queues;
 mod readme;
 mod rejections;
+mod scaling;
 mod schedules;
 mod stuck;
 #[path = "../../fixtures/writer/tasks.rs"]
@@ -136,5 +137,9 @@ formats! {
         prefixes::leases_under_a_prefix_are_respected_and_the_next_token_is_greater,
         prefixes::groups_under_a_prefix_are_listed_and_keep_their_runs,
         rejections::rejected_terms_are_still_a_problem_and_their_count_continues,
+    ]
+    format_13 = 13 [
+        scaling::a_new_leader_continues_from_the_decision_that_was_shared_with_go,
+        scaling::the_predicted_wait_allows_for_the_stored_priorities_and_caps,
     ]
 }

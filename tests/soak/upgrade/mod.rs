@@ -22,6 +22,7 @@ mod release_4f39bc6;
 mod release_9215a0f;
 mod release_aed8c8dc;
 mod release_e903b6a8;
+mod scaling;
 mod stored;
 mod suspects;
 mod timeline;
