@@ -1,5 +1,7 @@
 //! Looks for what endangers a lease on its server. It takes no part in an election, and builds no Redis command.
 
+mod seeds;
+
 use std::fmt;
 use std::time::Duration;
 
@@ -11,6 +13,8 @@ use crate::records::fields;
 use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, acl_pattern, shortened};
 
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
+/// How the text of a warning begins.
+const WARNING: &str = "warning: ";
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
 const SUPPORT_ADVICE: &str =
     "the refusal does not come from an ACL, so check what your server or proxy supports";
@@ -28,17 +32,29 @@ const EVICTION_ADVICE: &str = "set maxmemory-policy to noeviction, also in the c
 #[non_exhaustive]
 pub struct Finding {
     /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence`, `replicas`, `min_replicas`, `quorum`,
-    /// `memory` or `sentinels`. Later versions may have others.
+    /// `memory`, `read_only`, `seeds` or `sentinels`. Later versions may have others.
     pub subject: &'static str,
     /// How it is on this server.
     pub text: String,
     /// What to do about it. `None` if all is well, and for an unavailable Sentinel, since another one has answered.
+    ///
+    /// `read_only` and `seeds` are warnings, which do not count as problems. They have their advice in the text.
     pub advice: Option<String>,
 }
 
 impl Finding {
     pub(crate) fn good(subject: &'static str, text: &str) -> Self {
         Self { subject, text: text.to_owned(), advice: None }
+    }
+
+    /// A risk that does not count as a problem, so that `taskrunner check` still succeeds.
+    fn warning(subject: &'static str, text: &str) -> Self {
+        Self { subject, text: format!("{WARNING}{text}"), advice: None }
+    }
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_warning(&self) -> bool {
+        self.text.starts_with(WARNING)
     }
 
     pub(crate) fn problem(subject: &'static str, text: impl Into<String>, advice: impl Into<String>) -> Self {
@@ -161,6 +177,13 @@ impl RedisStore {
         findings
             .extend(self.endpoint().sentinel_warnings().iter().map(|text| Finding::good("sentinels", text)));
         adjust(&info, &mut findings);
+
+        // These come last, because a silent seed uses up time. A cluster's replica redirects writes whatever its settings.
+        findings.extend(if self.is_cluster() {
+            seeds::warning(&probe.nodes_by_seed(&deadline))
+        } else {
+            read_only_warning(&mut probe, &group, &info, &deadline)
+        });
         Ok(findings)
     }
 
@@ -278,6 +301,15 @@ fn lease_problem(
         Err(error) => return Err(error),
     };
     Ok(Some(Finding::problem("lease", text, advice)))
+}
+
+/// The finding if a failover would leave this primary writable. Its open connections would then never notice the failover.
+fn read_only_warning(probe: &mut Probe, group: &Group, info: &str, deadline: &Deadline) -> Option<Finding> {
+    let has_replicas = field(info, "connected_slaves").is_some_and(|count| count != "0");
+    let text = "replica-read-only is no, so this server still accepts writes after a failover, which can give two \
+        leaders and lose tasks; set it to yes on the primary and on each replica";
+    (has_replicas && probe.is_writable_as_replica(group, deadline))
+        .then(|| Finding::warning("read_only", text))
 }
 
 /// A command that the server has refused.

@@ -11,6 +11,7 @@ pub(super) mod connection;
 pub(super) mod digests;
 pub(super) mod request;
 pub(super) mod resend;
+mod seeds;
 pub(super) mod size_limit;
 
 use std::sync::Arc;

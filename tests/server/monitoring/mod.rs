@@ -3,6 +3,7 @@
 mod advice;
 mod check;
 mod check_tasks;
+mod check_warnings;
 mod checklist;
 pub(crate) mod dashboard;
 mod http;

@@ -1,5 +1,7 @@
 //! Asks a server about its settings and this user's permissions. `checks` judges the answers.
 
+use std::collections::HashMap;
+
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::RedisStore;
@@ -86,6 +88,22 @@ impl Probe {
             deadline,
         );
         reply.is_err_and(|error| error.code() == Some(ErrorCode::CrossSlot))
+    }
+
+    /// Whether the server would accept writes as a replica. False if it does not say.
+    pub(crate) fn is_writable_as_replica(&mut self, group: &Group, deadline: &Deadline) -> bool {
+        // A server may list the setting under either name, or both.
+        let settings: HashMap<String, String> = self
+            .call(group.lease(), cmd("CONFIG").arg("GET").arg("*-read-only"), deadline)
+            .unwrap_or_default();
+        let value = settings.get("replica-read-only").or_else(|| settings.get("slave-read-only"));
+        value.is_some_and(|value| value == "no")
+    }
+
+    /// The address of each seed that answers, with its text of `CLUSTER NODES`. Empty unless a cluster has several seeds.
+    pub(crate) fn nodes_by_seed(&mut self, deadline: &Deadline) -> Vec<(String, String)> {
+        let replies = self.0.connection.ask_seeds(cmd("CLUSTER").arg("NODES"), deadline).into_iter();
+        replies.filter_map(|(seed, reply)| Some((seed, String::from_redis_value(reply).ok()?))).collect()
     }
 
     /// Deletes keys, which may be in different slots. Returns those that still exist, each with the server's refusal.
