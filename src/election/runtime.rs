@@ -212,6 +212,7 @@ impl Runtime {
         ElectionHandle {
             number,
             group: setup.group.clone(),
+            id: self.id.clone(),
             shard: Arc::clone(&setup.shard),
             shared,
             commands,

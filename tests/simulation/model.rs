@@ -434,6 +434,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 Ok(Answer::Held(_) | Answer::Vacant) => 4,
                 Ok(Answer::Outdated) => 5,
                 Ok(Answer::Recorded) => 9,
+                Ok(Answer::Standbys(_)) => unreachable!("nobody has counted the standbys"),
                 Ok(Answer::Volunteered) => unreachable!("nobody has sought a volunteer"),
                 Ok(Answer::HandedOver | Answer::Relayed(_)) => {
                     unreachable!("no case asks for it")

@@ -416,7 +416,8 @@ impl Builder {
     /// terms that have long ended, unless they fall more than 256 calls behind. One that outlasts the grace period is logged.
     ///
     /// Leader work still begins only after `on_promote`. If a callback of an earlier term holds it up for the grace period,
-    /// and for at least 5 s, this instance gives the term up. It contends again once its callbacks have caught up.
+    /// and for at least 5 s, this instance gives the term up to a standby. It contends again once its callbacks have caught up.
+    /// If it knows of no standby, it waits for at least 5 minutes, or 25 s after a step-down.
     ///
     /// Defaults to neither: a release waits for one [`safety_margin`](Self::safety_margin).
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {

@@ -49,6 +49,8 @@ pub enum Answer {
     Recorded,
     /// To a request for a volunteer: a standby has connected, and the leader should make way for it.
     Volunteered,
+    /// To a count of the standbys.
+    Standbys(usize),
     /// To a relayed script: its reply.
     Relayed(Box<redis::Value>),
 }

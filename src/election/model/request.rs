@@ -116,6 +116,8 @@ pub(crate) enum Action {
     RecordRejection { token: u64 },
     /// Ask whether a standby can connect, since the job of this term has been locked out for as long as `lasted`.
     SeekVolunteer { token: u64, lasted: Duration },
+    /// Count the live standbys, other than this instance.
+    CountStandbys,
     /// Call a script for a job whose own connection has failed.
     Relay,
 

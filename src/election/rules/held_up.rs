@@ -8,9 +8,26 @@ use crate::election::model::Timing;
 /// Leader work that has waited this long is *held up*, which is reported. A task runner's chores then begin anyway.
 pub(crate) const HELD_UP_AFTER: Duration = Duration::from_secs(5);
 
+/// What a leader knows about who else could do its job.
+#[derive(Clone, Copy)]
+pub(crate) enum Replacement {
+    /// The store lists a live standby.
+    Listed,
+    /// None is listed, but this instance has stepped down, so its program may know of one.
+    Expected,
+    /// It is probably alone. But Go instances, and other programs that share the lease key, are never listed.
+    Unknown,
+}
+
 /// When to give up a term whose work has waited since this time for one callback of an ended term.
 ///
-/// This is for callbacks that only notify. A short grace period says nothing about how slow those may be.
-pub(crate) fn gives_up_at(waiting_since: Instant, timing: &Timing) -> Instant {
-    waiting_since + timing.grace_period.max(HELD_UP_AFTER)
+/// This is for callbacks that only notify. A short grace period says nothing about how slow those may be. If nobody takes
+/// over, giving up delays the job by another `on_demote`. So the less likely a replacement is, the longer the work waits.
+pub(crate) fn gives_up_at(waiting_since: Instant, replacement: Replacement, timing: &Timing) -> Instant {
+    let shortest_wait = match replacement {
+        Replacement::Listed => HELD_UP_AFTER,
+        Replacement::Expected => Duration::from_secs(25),
+        Replacement::Unknown => Duration::from_secs(5 * 60),
+    };
+    waiting_since + timing.grace_period.max(shortest_wait)
 }

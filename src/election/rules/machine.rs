@@ -247,6 +247,7 @@ impl Phase {
             | Action::RecordFailure { .. }
             | Action::RecordRejection { .. }
             | Action::SeekVolunteer { .. }
+            | Action::CountStandbys
             | Action::Relay
             | Action::Announce { .. }
             | Action::Withdraw { .. }

@@ -19,6 +19,7 @@ pub(super) mod late;
 pub(super) mod queue;
 pub(super) mod reports;
 pub(super) mod rules;
+mod standby;
 mod stuck;
 
 use std::collections::BTreeMap;

@@ -16,6 +16,7 @@ use crate::election::model::{Error, Group, InstanceId};
 pub(crate) struct ElectionHandle {
     pub(crate) number: ElectionId,
     pub(crate) group: Group,
+    pub(super) id: InstanceId,
     /// Empty for an elector.
     pub(crate) shard: Arc<str>,
     pub(crate) shared: Arc<SharedState>,

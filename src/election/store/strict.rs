@@ -53,7 +53,7 @@ impl StrictRule {
     fn of(action: Action) -> Self {
         match action {
             Action::Acquire { .. } | Action::Renew { .. } => Self::NeedsQuorum,
-            Action::Look => Self::OnlyReads,
+            Action::Look | Action::CountStandbys => Self::OnlyReads,
             Action::Release { .. }
             | Action::Resign
             | Action::RaiseFloor { .. }
@@ -253,6 +253,7 @@ impl Evaluation {
             | Answer::Outdated
             | Answer::Recorded
             | Answer::Volunteered
+            | Answer::Standbys(_)
             | Answer::Relayed(_) => None,
         };
         Self { result: Ok(answer), follow_up }
@@ -282,6 +283,7 @@ impl Evaluation {
             | Answer::Outdated
             | Answer::Recorded
             | Answer::Volunteered
+            | Answer::Standbys(_)
             | Answer::Relayed(_) => Self::done(Ok(reply.answer)),
         }
     }

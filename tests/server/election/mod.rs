@@ -11,6 +11,7 @@ mod history;
 mod lease_prefix;
 mod one_leader;
 mod shards;
+mod slow_notification;
 pub(crate) mod standbys;
 mod stopping;
 mod succession;

@@ -6,7 +6,8 @@ use super::super::bugs::Bug;
 use super::super::chance::Chance;
 use super::{Event, World};
 use crate::base::Instant;
-use crate::election::rules::held_up::gives_up_at;
+use crate::election::model::{Action, Answer};
+use crate::election::rules::held_up::{Replacement, gives_up_at};
 use crate::election::rules::machine::Input;
 
 impl<C: Chance> World<'_, C> {
@@ -33,12 +34,12 @@ impl<C: Chance> World<'_, C> {
         let due_at = match self.plan.bug {
             Some(Bug::HeldUpWorkKeepsTerm) => return,
             Some(Bug::SlowNotificationCostsTerm) => self.now,
-            _ => it.real(gives_up_at(now, &it.settings.timing)),
+            _ => it.real(gives_up_at(now, Replacement::Listed, &it.settings.timing)),
         };
         self.push_at(due_at, check);
     }
 
-    /// Gives the term up as the driver does, if its work still waits.
+    /// Gives the term up as the driver does, if its work still waits and there is a standby. Without one, the wait begins again.
     pub(super) fn yield_held_up_term(&mut self, who: usize, token: u64) {
         let it = &self.instances[who];
         let is_same_term = it.work.is_some_and(|work| work.token == token);
@@ -46,6 +47,9 @@ impl<C: Chance> World<'_, C> {
         self.checker.holds(self.now, it.local(self.now) >= limit, || {
             format!("instance {who} gives up a term for a notification that is only slow")
         });
+        if !matches!(self.ask_store(who, Action::CountStandbys), Some(Answer::Standbys(1..))) {
+            return self.hold_up_work(who);
+        }
         self.turn(who, Input::SetBlocked(true));
         self.turn(who, Input::StepDownFailed { pause: Duration::ZERO });
     }

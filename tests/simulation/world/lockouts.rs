@@ -137,7 +137,7 @@ impl<C: Chance> World<'_, C> {
         self.now >= blocked_until && server.outages == 0 && server.refuses.is_none() && !server.is_replica
     }
 
-    fn ask_store(&mut self, who: usize, action: Action) -> Option<Answer> {
+    pub(super) fn ask_store(&mut self, who: usize, action: Action) -> Option<Answer> {
         let it = &self.instances[who];
         let node = it.view;
         if !self.can_write(who, node) {

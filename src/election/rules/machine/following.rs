@@ -120,6 +120,7 @@ impl Following {
             | Action::RecordFailure { .. }
             | Action::RecordRejection { .. }
             | Action::SeekVolunteer { .. }
+            | Action::CountStandbys
             | Action::Relay
             | Action::Announce { .. }
             | Action::Withdraw { .. }
@@ -145,6 +146,7 @@ impl Following {
                 | Answer::Outdated
                 | Answer::Recorded
                 | Answer::Volunteered
+                | Answer::Standbys(_)
                 | Answer::Relayed(_)),
             ) => self.attempt_failed(unexpected(&answer), step),
             Err(error) => self.attempt_failed(error, step),

@@ -136,6 +136,7 @@ impl Leading {
                 | Answer::Outdated
                 | Answer::Recorded
                 | Answer::Volunteered
+                | Answer::Standbys(_)
                 | Answer::Relayed(_)),
             ) => {
                 let no_pause = Duration::ZERO;

@@ -167,6 +167,7 @@ impl Releasing {
             | Action::RecordFailure { .. }
             | Action::RecordRejection { .. }
             | Action::SeekVolunteer { .. }
+            | Action::CountStandbys
             | Action::Relay
             | Action::Announce { .. }
             | Action::Withdraw { .. }

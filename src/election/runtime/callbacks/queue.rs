@@ -8,10 +8,13 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::rules::{CallbackRules, CallbackWait};
+use super::standby::StandbySearch;
 use super::stuck::{CallProgress, Consequence, RunningCall};
 use crate::base::{Instant, locked, log};
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Leader, Reason};
+use crate::election::rules::held_up::Replacement;
+use crate::election::runtime::commands::{Command, ElectionId};
 use crate::election::runtime::handle::ElectionHandle;
 use crate::election::runtime::work::clean_up::{CleanUp, STOP_SHARDS_IN_PARALLEL};
 
@@ -41,6 +44,8 @@ pub(crate) struct TermCall {
     pub(super) queued_at: Instant,
     /// Whether leader work has waited long for this promotion.
     has_held_up_work: bool,
+    /// Whether the election's previous term ended in a step-down.
+    follows_step_down: bool,
 }
 
 impl TermCall {
@@ -76,6 +81,9 @@ struct PendingCalls {
     /// Whether callbacks that only notify have cost a term. The instance then yields until no call is left. If it contended
     /// sooner, the slow calls for the term that it gave up would cost it the next one.
     is_catching_up: bool,
+    standby_search: StandbySearch,
+    /// Whether another member could take one of this instance's shards.
+    has_standby_member: bool,
     is_closed: bool,
 }
 
@@ -109,6 +117,7 @@ impl CallQueue {
             place: pending.next_place(),
             queued_at: Instant::now(),
             has_held_up_work: false,
+            follows_step_down: previous_end == Some(Reason::SteppedDown),
         };
         self.push(pending, term.place, Call::Promote(term.clone(), guard));
         term
@@ -198,6 +207,11 @@ impl CallQueue {
         }
     }
 
+    /// Notes whether another member could take one of this instance's shards.
+    pub(crate) fn note_standby_member(&self, exists: bool) {
+        locked(&self.pending).has_standby_member = exists;
+    }
+
     /// The callback that waiting leader work is behind. Between two calls, that is its own `on_promote`.
     pub(crate) fn running_callback(&self) -> Callback {
         locked(&self.pending).running.as_ref().map_or(Callback::OnPromote, |running| running.callback)
@@ -211,7 +225,7 @@ impl CallQueue {
         let mut pending = locked(&self.pending);
         let mut progress = pending.judge_running_call(&self.rules);
         if !self.rules.can_overrun() {
-            pending.update_catching_up(&self.rules);
+            progress.question = pending.update_catching_up(&self.rules);
             progress.is_stuck = pending.is_catching_up;
         }
         if let Some(consequence) = pending.consequence(progress.is_stuck, &self.rules) {
@@ -321,20 +335,37 @@ impl PendingCalls {
     }
 
     /// Begins to yield if leader work cannot start behind a call of an ended term, and stops once all calls have returned.
-    fn update_catching_up(&mut self, rules: &CallbackRules) {
+    /// That depends on the standbys, so it may return a question for the store.
+    fn update_catching_up(&mut self, rules: &CallbackRules) -> Option<(ElectionId, Command)> {
+        // The answer is taken even if no work waits any more, so that it cannot count for a later term.
+        let has_standby = self.standby_search.has_found() || self.has_standby_member;
         let Some(running) = &self.running else {
             self.is_catching_up &= self.calls.values().any(|call| call.term().is_some());
-            return;
+            return None;
         };
-        if !self.is_catching_up
-            && running.is_long()
-            && let Some(next) = self.next_promotion()
-            && next.holds_up_work()
-            && running.costs_term(next, rules)
-        {
+        if self.is_catching_up || !running.is_long() {
+            return None;
+        }
+        let next = self.next_promotion().filter(|next| next.holds_up_work())?;
+
+        let replacement = if has_standby {
+            Replacement::Listed
+        } else if next.follows_step_down {
+            Replacement::Expected
+        } else {
+            Replacement::Unknown
+        };
+        if running.costs_term(next, replacement, rules) {
             running.log(Consequence::Yields);
             self.is_catching_up = true;
+            return None;
         }
+
+        if next.election.group.is_shard() || !running.costs_term(next, Replacement::Listed, rules) {
+            return None;
+        }
+        let election = Arc::clone(&next.election);
+        Some((election.number, self.standby_search.next_question(&election)?))
     }
 
     /// What the running call keeps this instance from doing, if the log must keep saying so.

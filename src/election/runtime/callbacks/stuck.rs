@@ -4,7 +4,7 @@
 //! |---|---|
 //! | a clean-up, if callbacks are awaited or `on_promote` may start the job | an overrun: it is reported, `health()` fails, and the instance yields |
 //! | any other clean-up | logged |
-//! | a later term's leader work, if callbacks only notify | the instance yields, and stays healthy |
+//! | a later term's leader work, if callbacks only notify | the instance yields as `rules/held_up.rs` says, and stays healthy |
 //! | the start of another shard | reported; the instance yields only once a heartbeat has passed, too |
 //! | nothing | logged, once for the instance |
 //!
@@ -20,7 +20,8 @@ use super::queue::{Callback, TermCall};
 use super::rules::CallbackRules;
 use crate::base::{Backoff, Instant};
 use crate::election::model::Error;
-use crate::election::rules::held_up::{HELD_UP_AFTER, gives_up_at};
+use crate::election::rules::held_up::{HELD_UP_AFTER, Replacement, gives_up_at};
+use crate::election::runtime::commands::{Command, ElectionId};
 use crate::election::runtime::handle::ElectionHandle;
 
 /// The pauses between the repeated warnings about one call. They double from the first to the longest.
@@ -36,6 +37,8 @@ pub(crate) struct CallProgress {
     pub(crate) is_stuck: bool,
     /// An error that the driver must report, and the election that it concerns.
     pub(crate) report: Option<(Arc<ElectionHandle>, Error)>,
+    /// A question that the driver must send to the store.
+    pub(crate) question: Option<(ElectionId, Command)>,
 }
 
 /// What cannot go on until the call in progress has returned.
@@ -98,9 +101,15 @@ impl RunningCall {
     }
 
     /// Whether this call belongs to an ended term, and has held up the work of the `waiting` term for too long.
-    pub(super) fn costs_term(&self, waiting: &TermCall, rules: &CallbackRules) -> bool {
+    pub(super) fn costs_term(
+        &self,
+        waiting: &TermCall,
+        replacement: Replacement,
+        rules: &CallbackRules,
+    ) -> bool {
         let waiting_since = self.since.max(waiting.queued_at);
-        !self.term.leadership.is_valid() && Instant::now() >= gives_up_at(waiting_since, &rules.timing)
+        !self.term.leadership.is_valid()
+            && Instant::now() >= gives_up_at(waiting_since, replacement, &rules.timing)
     }
 
     /// Warns of this call again, unless the last warning is recent.
@@ -157,6 +166,7 @@ impl RunningCall {
             // The instance yields after an overrun, or if an `on_promote` has held up other shards for longer than the
             // `heartbeat` option allows.
             is_stuck: self.overrun.is_some() || self.has_missed_heartbeat(rules),
+            question: None,
             report: error.map(|error| (Arc::clone(&self.term.election), error)),
         }
     }

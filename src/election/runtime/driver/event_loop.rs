@@ -395,6 +395,10 @@ impl EventLoop {
             // The command is handled directly, because the driver could block if it sent to its own queue.
             self.handle_command(handle.number, Command::SendErrorEvent(error));
         }
+        if let Some((number, question)) = progress.question {
+            self.handle_command(number, question);
+            self.send_next_batch();
+        }
         if progress.is_stuck != self.is_blocked {
             self.set_blocked(progress.is_stuck);
         }

@@ -127,6 +127,9 @@ impl GroupKeys {
             Action::Renew { token } => self.renew(operation, token, server),
             Action::Release { token } => Ok(self.release(operation, token, server).into()),
             Action::Look => Ok(self.look(server.now).into()),
+            Action::CountStandbys => {
+                Ok(Answer::Standbys(self.standbys.count_others(id, server.time())).into())
+            }
             // Here the id names the successor, not the caller.
             Action::Resign => Ok(self.ask_to_resign(id, server.now).into()),
             Action::RaiseFloor { floor } => Ok(self.raise_floor(floor, server.now).into()),

@@ -14,6 +14,7 @@ use crate::election::model::{
     Action, Answer, CountedReplicas, DataSetId, Group, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
     ScriptReply, StrictHolder, Strictness, holder_text, parse_token,
 };
+use crate::election::store::standbys::{StandbyEntry, slot_fields};
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
 
 #[cfg(test)]
@@ -35,6 +36,7 @@ fn script_of(operation: &LeaseOperation) -> &'static str {
         (Action::RecordFailure { .. }, _) => script!("record_failure.lua"),
         (Action::RecordRejection { .. }, _) => script!("record_rejection.lua"),
         (Action::SeekVolunteer { .. }, _) => script!("seek_volunteer.lua"),
+        (Action::CountStandbys, _) => script!("read_standbys.lua"),
         (Action::Relay, _) => operation.relayed.as_ref().map_or("", |script| script.text),
 
         (Action::Acquire { .. }, Some(_)) => script!("acquire_strict.lua"),
@@ -100,6 +102,7 @@ fn script_call(script: &str, operation: &LeaseOperation) -> Cmd {
             .arg(token)
             .arg(millis(lasted))
             .arg(operation.unreachable_key.as_deref().unwrap_or_default()),
+        Action::CountStandbys => command.arg(Vec::from_iter(slot_fields().map(|[entry, _rank]| entry))),
         Action::Relay => command.arg(operation.relayed.as_ref().map(|script| &script.arguments)),
         Action::Withdraw { token } => command.arg(id).arg(token),
         Action::ConfirmParked => command.arg(id).arg(data_set).arg(longest_ttl).arg(replicas),
@@ -196,6 +199,12 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
         }
         Action::SeekVolunteer { .. } => {
             bare("recorded", Answer::Recorded).or(bare("volunteered", Answer::Volunteered))
+        }
+        Action::CountStandbys => {
+            let ("standbys", [now_ms, Value::Array(entries)]) = (word, rest) else { return None };
+            let now_ms = text(now_ms)?.parse().ok()?;
+            let live = entries.iter().filter_map(|entry| StandbyEntry::parse_live(text(entry)?, now_ms));
+            Some(Answer::Standbys(live.filter(|entry| entry.id != operation.id.as_str()).count()).into())
         }
         Action::Look | Action::Resign | Action::Relay | Action::Announce { .. } | Action::ConfirmParked => {
             None

@@ -34,6 +34,39 @@ fn leader_work_waits_for_a_slow_notification_however_short_the_grace_period() {
     });
 }
 
+/// A program whose leader work reports each term in which it starts.
+fn with_reported_work(program: Program) -> (Program, Receiver<Leadership>) {
+    let (started, works) = unbounded();
+    let lead = code(move |_, leadership| drop(started.send(leadership.clone())));
+    (Program { grace_period: 2000 * MS, lead, ..program }, works)
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_instance_whose_work_cannot_start_keeps_its_term_until_there_is_a_standby() {
+    for_both(&[Some(false)], |program| {
+        let (program, works) = with_reported_work(program);
+        let (unblock, on_demote) = blocking();
+        let instance = Program { on_demote, ..program.clone() }.start();
+        works.recv_timeout(CAP).expect("the work starts").fail("a fault");
+        instance.next_error(ErrorKind::Failed);
+        let waiting = instance.leads();
+
+        // Beside a standby, the term would end with this report.
+        instance.next_error(ErrorKind::Overrun);
+        thread::sleep(1500 * MS);
+        assert!(waiting.is_valid());
+
+        // A free shard may be reserved for the stuck instance for one ttl.
+        let standby = Program { ttl: SAFE_TTL, ..program }.start_beside(&instance);
+        let work = works.recv_timeout(CAP).expect("the standby takes over");
+        assert_eq!(standby.leads().token(), work.token());
+        drop(unblock);
+    });
+}
+
+/// It has stepped down, so in the end it yields even without a known standby.
+///
 /// If it contended sooner, a slow `on_demote` of each term that it gives up would cost it the next one.
 #[test]
 #[ignore = "slow"]

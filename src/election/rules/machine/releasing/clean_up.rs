@@ -234,6 +234,7 @@ impl Releasing {
                 | Answer::Outdated
                 | Answer::Recorded
                 | Answer::Volunteered
+                | Answer::Standbys(_)
                 | Answer::Relayed(_)),
             ) => {
                 self.lease = OwnLease::Gone;
