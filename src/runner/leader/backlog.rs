@@ -3,6 +3,7 @@
 //! A queue's *backlog* is its waiting tasks. The *registry* is the list in Redis of the group's queues and their options.
 
 use std::collections::HashMap;
+use std::mem;
 use std::time::Duration;
 
 use super::refused::PAUSE_FACTOR;
@@ -11,7 +12,9 @@ use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::QueueLoad;
 use crate::runner::settings::Queue;
-use crate::runner::store::{InstanceCount, InstanceRecord, Registry, Session, is_denied};
+use crate::runner::store::{
+    InstanceCount, InstanceRecord, LoadPart, QueueReading, QueueStore, Registry, Session,
+};
 
 #[derive(Default)]
 pub(super) struct GroupBacklog {
@@ -39,13 +42,6 @@ pub(super) enum Purpose {
     Measurement,
     Policy,
     Autoscale,
-}
-
-/// What one queue adds to a [`GroupBacklog`].
-struct QueueBacklog {
-    length: u64,
-    is_estimate: bool,
-    load: QueueLoad,
 }
 
 /// What is the same for each queue of one reading.
@@ -87,20 +83,29 @@ impl BacklogReader {
         queues.retain(|name, _| !self.retry_at.contains_key(name));
 
         let mut errors = Vec::new();
-        for (name, queue) in &queues {
+        let mut stores = Vec::new();
+        for queue in queues.values() {
+            match term.store().sibling(queue) {
+                Ok(store) => stores.push(store),
+                Err(error) => errors.push(error),
+            }
+        }
+
+        let mut readings = Vec::new();
+        for trip in stores.chunks(term.session.stats().queues_per_trip()) {
             let began = Instant::now();
-            match group.read_queue(&mut term.session, queue) {
-                Ok(backlog) => {
-                    total.length += backlog.length;
-                    total.is_estimate |= backlog.is_estimate;
-                    total.queues.push(backlog.load);
-                }
-                Err(error) => {
-                    self.retry_at.insert(name.clone(), began + began.elapsed() * PAUSE_FACTOR);
-                    errors.push(error);
+            for (store, reading) in trip.iter().zip(group.read_queues(&mut term.session, trip)) {
+                match reading {
+                    Ok(reading) => readings.push((store, reading)),
+                    Err(error) => {
+                        self.retry_at.insert(store.name.to_string(), began + began.elapsed() * PAUSE_FACTOR);
+                        errors.push(error);
+                    }
                 }
             }
         }
+        group.add_up(readings, &mut total);
+        total.is_estimate |= !errors.is_empty();
 
         // If all have failed, the caller backs off as a whole, so no queue needs a pause of its own.
         if errors.len() == queues.len()
@@ -144,33 +149,62 @@ impl GroupReading {
         queues.map(|queue| (queue.name_in(group), queue)).collect()
     }
 
-    /// Reads the backlog of one queue, and only those details that matter for the purpose.
-    fn read_queue(&self, main: &mut Session<'_>, queue: &Queue) -> Result<QueueBacklog, Error> {
-        let store = main.store.sibling(queue)?;
-        let mut session = main.for_queue(&store);
-        let backlog = session.stats().read_backlog()?;
-        let mut load = backlog.load(&store, &self.registry, &self.instances, self.average);
+    /// Reads the backlogs of these queues, and only those details that matter for the purpose.
+    fn read_queues(
+        &self,
+        session: &mut Session<'_>,
+        queues: &[QueueStore],
+    ) -> Vec<Result<QueueReading, Error>> {
+        use LoadPart::{Averages, Backlog, Limits, Pause};
+        // With one queue, the group's average is better: it includes Go instances.
+        let details: &[_] = match (self.purpose, self.registry.has_several_queues()) {
+            (Purpose::Measurement, true) => return session.stats().read_parts(queues, &[Backlog, Averages]),
+            (Purpose::Measurement, false) => return session.stats().read_parts(queues, &[Backlog]),
+            (Purpose::Policy, _) => &[Pause],
+            (Purpose::Autoscale, true) => &[Pause, Limits, Averages],
+            (Purpose::Autoscale, false) => &[Pause, Limits],
+        };
 
-        let is_one_of_several = self.registry.has_several_queues();
-        if backlog.length > 0 && self.purpose != Purpose::Measurement {
-            load.is_paused = unless_denied(session.consumer_group().is_paused())?;
+        // Decisions are frequent, so they spend only one command on an empty queue.
+        let mut readings = session.stats().read_parts(queues, &[Backlog]);
+        let (busy, results): (Vec<_>, Vec<_>) = queues
+            .iter()
+            .zip(&mut readings)
+            .filter(|(_, result)| result.as_ref().is_ok_and(|reading| reading.backlog.length > 0))
+            .unzip();
+        for (result, details) in results.into_iter().zip(session.stats().read_parts(busy, details)) {
+            if let Ok(reading) = result {
+                let backlog = mem::take(&mut reading.backlog);
+                *result = details.map(|details| QueueReading { backlog, ..details });
+            }
         }
-        if backlog.length > 0 && is_one_of_several && self.purpose != Purpose::Policy {
-            load.average = unless_denied(session.stats().read_average())?.unwrap_or(self.average);
-        }
-        if backlog.length > 0 && self.purpose == Purpose::Autoscale {
-            load.limits = unless_denied(session.limits().read_in_force())?;
-        }
-
-        let length = if load.is_paused { 0 } else { backlog.length };
-        Ok(QueueBacklog { length, is_estimate: backlog.is_estimate, load })
+        readings
     }
-}
 
-/// A user who may not read a detail does without it.
-fn unless_denied<T: Default>(read: Result<T, Error>) -> Result<T, Error> {
-    match read {
-        Err(error) if is_denied(&error) => Ok(T::default()),
-        read => read,
+    fn add_up(&self, readings: Vec<(&QueueStore, QueueReading)>, total: &mut GroupBacklog) {
+        let has_slowed_down = readings.iter().all(|(_, reading)| self.is_much_slower_than(reading));
+        for (store, QueueReading { backlog, is_paused, averages, limits }) in readings {
+            let average = match averages {
+                None => self.average,
+                Some(own) if self.purpose != Purpose::Measurement => own.usual,
+                // A queue's own averages lag by a few seconds, and lack the runs of Go instances.
+                Some(_) if has_slowed_down && backlog.running() > 0 => self.average,
+                Some(own) => own.recent,
+            };
+            let load = backlog.load(store, &self.registry, &self.instances, average);
+
+            total.length += if is_paused { 0 } else { backlog.length };
+            total.is_estimate |= backlog.is_estimate;
+            total.queues.push(QueueLoad { is_paused, limits, ..load });
+        }
+    }
+
+    /// Whether the group's last runs took too long to be this queue's usual ones. If that holds for all queues, tasks
+    /// have become slower.
+    fn is_much_slower_than(&self, queue: &QueueReading) -> bool {
+        match queue.averages {
+            Some(own) => self.average > own.usual.max(own.recent).saturating_mul(2),
+            None => queue.backlog.length == 0,
+        }
     }
 }

@@ -8,6 +8,7 @@
 pub(super) mod backlog;
 pub(super) mod capacity;
 pub(super) mod history;
+pub(super) mod loads;
 mod stored_history;
 mod streaks;
 pub(super) mod timings;
@@ -18,10 +19,11 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 
 use self::backlog::{Backlog, backlog_command, parse_backlog};
+use self::loads::{Averages, LoadPart};
 use self::timings::StoredTimings;
 use super::delayed::sets::delayed_keys;
 use super::limits::inspect::parse_limits;
-use super::registry::instances::{InstanceCount, instances_commands, parse_instances};
+use super::registry::instances::{InstanceCount, InstanceRecord, instances_commands, parse_instances};
 use super::reply::{is_denied, malformed, text, unsigned};
 use super::{QueueKeys, QueueStore, Registry, Script, Session, coalesce, script};
 use crate::base::{from_unix_ms, log};
@@ -60,9 +62,9 @@ impl StatsStore<'_> {
         self.session.connection.as_one_call(|connection| {
             let mut session = store.session(connection);
             let registry = session.registry().read()?;
-            let mut stats = session.stats().read_with(&registry, leader)?;
+            let (mut stats, instances) = session.stats().read_with_instances(&registry, leader)?;
             if registry.has_several_queues() && stats.load.depends_on_others() {
-                match session.stats().read_other_loads(&registry, stats.average) {
+                match session.stats().read_other_loads(&registry, &instances, stats.load.average) {
                     Ok(others) => stats.predicted_wait = stats.load.predicted_wait(&others),
                     // This queue's figures must not depend on another's node or permissions.
                     Err(error) => log::debug!("the predicted wait leaves out the other queues: {error}"),
@@ -73,27 +75,39 @@ impl StatsStore<'_> {
     }
 
     /// The loads of the group's other queues. `average` is for those that have none of their own.
-    fn read_other_loads(&mut self, registry: &Registry, average: Duration) -> Result<Vec<QueueLoad>, Error> {
+    fn read_other_loads(
+        &mut self,
+        registry: &Registry,
+        instances: &[InstanceRecord],
+        average: Duration,
+    ) -> Result<Vec<QueueLoad>, Error> {
         let store = self.session.store;
-        let instances = self.session.instances().read()?;
-        let others = registry.names().filter(|name| **name != *store.name);
+        let names = registry.names().filter(|name| **name != *store.name);
+        let served = names.filter_map(|name| registry.served(name)).take(MAX_OTHER_QUEUES);
+        let others: Vec<_> = served.map(|queue| store.sibling(&queue)).collect::<Result<_, _>>()?;
+        let readings = self.read_parts(&others, &[LoadPart::Counts, LoadPart::Pause, LoadPart::Averages]);
 
         let mut loads = Vec::new();
-        for queue in others.filter_map(|name| registry.served(name)).take(MAX_OTHER_QUEUES) {
-            let other = store.sibling(&queue)?;
-            let mut session = self.session.for_queue(&other);
-            let mut load = session.stats().read_backlog()?.load(&other, registry, &instances, average);
-            if load.waiting > 0 {
-                load.is_paused = session.consumer_group().is_paused()?;
-                load.average = session.stats().read_average()?.unwrap_or(average);
-            }
-            loads.push(load);
+        for (other, reading) in others.iter().zip(readings) {
+            let reading = reading?;
+            let average = reading.averages.map_or(average, |own| own.recent);
+            let load = reading.backlog.load(other, registry, instances, average);
+            loads.push(QueueLoad { is_paused: reading.is_paused, ..load });
         }
         Ok(loads)
     }
 
     /// Like [`read`](Self::read), for a caller that has read the registry and set a deadline.
     pub(crate) fn read_with(&mut self, registry: &Registry, leader: Option<Leader>) -> Result<Stats, Error> {
+        self.read_with_instances(registry, leader).map(|(stats, _)| stats)
+    }
+
+    /// Also returns the group's live instances.
+    fn read_with_instances(
+        &mut self,
+        registry: &Registry,
+        leader: Option<Leader>,
+    ) -> Result<(Stats, Vec<InstanceRecord>), Error> {
         let store = self.session.store;
         let failed = || Error::call(format!("read the state of {:?}", store.keys.stream), malformed());
 
@@ -108,14 +122,6 @@ impl StatsStore<'_> {
         let Session { store, keys, .. } = self.session;
         let reply = self.session.send(&keys.stream, &backlog_command(keys, store.options.delete_on_ack));
         self.complete_backlog(reply.map_err(|error| not_measured(keys, error))?)
-    }
-
-    /// The moving average of this queue's run times, if it has had runs lately.
-    pub(crate) fn read_average(&mut self) -> Result<Option<Duration>, Error> {
-        let history = self.session.keys.history();
-        let reply = self.session.send(&history, &QUEUE_AVERAGE.eval(&[&history]));
-        let micros = reply.map_err(|error| Error::call(format!("read {history:?}"), error))?;
-        Ok(unsigned(&micros).map(Duration::from_micros))
     }
 
     /// Returns the replies to each of the reads. It takes one round trip for all, or on a cluster one for each. Fails if any
@@ -179,7 +185,7 @@ struct KeyReads {
 
 /// The replies to [`stats_reads`], in its order.
 struct StatsReplies {
-    /// The backlog, and perhaps the queue's own average run time in µs.
+    /// The backlog, and perhaps the queue's own [`Averages`].
     stream: Vec<Value>,
     /// What waits outside the stream: the number of retries, the hash of limits, and the length of the outbox.
     waiting: Vec<Value>,
@@ -247,14 +253,14 @@ fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
     reads
 }
 
-/// Puts the statistics together. `None` if a reply does not fit its command.
+/// Puts the statistics together, and returns them with the live instances. `None` if a reply does not fit its command.
 fn parse(
     store: &QueueStore,
     registry: &Registry,
     backlog: &Backlog,
     replies: StatsReplies,
     leader: Option<Leader>,
-) -> Option<Stats> {
+) -> Option<(Stats, Vec<InstanceRecord>)> {
     let StatsReplies {
         stream,
         waiting: outside_stream,
@@ -277,11 +283,12 @@ fn parse(
     // The average run time is the queue's own if that was read. Otherwise it is the group's, over the last measurement and
     // all runs since.
     let timings = StoredTimings::parse(&store.keys, metrics)?;
-    let own_average = stream.get(1).and_then(unsigned).map(Duration::from_micros);
-    let average = own_average.unwrap_or_else(|| timings.average());
+    let own = stream.get(1).and_then(Averages::parse);
+    let average = own.map_or_else(|| timings.average(), |own| own.usual);
+    let recent_average = own.map_or(average, |own| own.recent);
 
     let is_paused = pause != [Value::Nil];
-    let load = QueueLoad { is_paused, ..backlog.load(store, registry, &records, average) };
+    let load = QueueLoad { is_paused, ..backlog.load(store, registry, &records, recent_average) };
 
     // Handing an entry back sets its idle time to `store.returned_idle()`, so the excess is how long ago that was.
     let since_handed_back = backlog.returned_idle.map(|idle| idle.saturating_sub(store.returned_idle()));
@@ -292,7 +299,7 @@ fn parse(
     // wait.
     let unattended = handed_back_wait.max(never_delivered_wait);
 
-    Some(Stats {
+    let stats = Stats {
         queue: store.name.to_string(),
         is_paused,
         paused_since: pause.first().and_then(time),
@@ -325,7 +332,8 @@ fn parse(
         predicted_wait: load.predicted_wait(&[]),
         load,
         timings: timings.reported,
-    })
+    };
+    Some((stats, records))
 }
 
 #[cfg(test)]
@@ -346,7 +354,7 @@ mod tests {
             delayed_sets: Vec::new(),
         };
         let backlog = parse_backlog(Value::Array(vec![Value::Int(0), Value::Int(0)])).expect("a backlog");
-        let found =
+        let (found, _) =
             parse(&store("queue"), &Registry::default(), &backlog, replies, None).expect("replies that fit");
         assert_eq!((found.length, found.pending, found.oldest, found.dead_letters), (0, 0, None, 0));
         assert!(!found.has_group);
@@ -376,7 +384,7 @@ mod tests {
             delayed_sets: Vec::new(),
         };
         let backlog = parse_backlog(Value::Array([8, 1, 10_000].map(Value::Int).into())).expect("a backlog");
-        let found =
+        let (found, _) =
             parse(&store("queue"), &Registry::default(), &backlog, replies, None).expect("replies that fit");
         assert_eq!((found.failing, found.dead_letters), (3, 2));
         assert_eq!(found.average, Duration::from_millis(100));

@@ -5,14 +5,14 @@
 
 use std::time::SystemTime;
 
-use redis::{Value, cmd};
+use redis::Value;
 use serde::Deserialize;
 
 use super::LimitStore;
 use crate::base::from_unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{Holder, LimitInfo, Line, due_time};
-use crate::runner::store::reply::{malformed, pairs, parse_id, text};
+use crate::runner::store::reply::{pairs, parse_id, text};
 use crate::runner::store::{Script, Session, script};
 
 pub(crate) const LIST_LIMITED: Script = script!("limits/list");
@@ -22,13 +22,6 @@ const LINES: Script = script!("limits/lines");
 const MAX_RUNNING: usize = 500;
 
 impl LimitStore<'_> {
-    pub(crate) fn read_in_force(&mut self) -> Result<Vec<LimitInfo>, Error> {
-        let key = self.session.keys.limits();
-        let reply = self.session.send(&key, cmd("HGETALL").arg(&key));
-        let limits = reply.and_then(|hash| parse_limits(hash).ok_or_else(malformed));
-        Ok(limits.map_err(|error| Error::call(format!("read {key:?}"), error))?.in_force)
-    }
-
     /// Reads a sample of the lines, which includes those that wait for a permit of the `running` task ids.
     pub(in crate::runner::store) fn read_lines(&mut self, running: &[&str]) -> Result<Vec<Line>, Error> {
         let Session { store, keys, .. } = self.session;

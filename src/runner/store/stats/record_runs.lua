@@ -2,19 +2,26 @@
 -- KEYS: history.
 -- ARGV: the host, and its long runs as a JSON list; then for each task its name, how many runs succeeded, how many failed,
 -- how many ended in any way, their total time in µs, how many tasks expired, the longest success in µs, and an
--- OutcomeReport as JSON.
+-- OutcomeReport as JSON; last, the interval of the measurements in ms.
 --#include "../../../lua/time.lua"
+--#include "averages.lua"
 --#include "history.lua"
 --#include "steps.lua"
 --#include "streaks.lua"
 
 local history = KEYS[1]
 local host, running = ARGV[1], ARGV[2]
+local measure_every = ARGV[#ARGV]
 
 local now, MONTH = server_millis(), 32 * 86400000
 local second = math.floor(now / 1000)
 -- For how many ms a field is kept after its last change. A task's last runs tell how long it usually takes.
 local KEPT_FOR = {running = 60000, task = MONTH, streaks = MONTH, expired = 3600000, replaced = 3600000, keyless = KEYLESS_WAIT_MS}
+-- In an average, all earlier runs weigh as much as this many at most.
+local MAX_WEIGHT = 100
+-- In the recent average, they keep this part of their weight over one interval of the measurements. Together they then weigh
+-- less than one new run.
+local KEPT_WEIGHT = 0.002
 
 -- Returns whether the task is new here.
 local function add_to_task(task)
@@ -43,8 +50,25 @@ local function delete_outdated()
   end
 end
 
+local function add_to_averages(runs, micros)
+  local function with_runs(earlier, kept)
+    local weight = earlier.weight * kept
+    return digits((earlier.micros * weight + micros) / (weight + runs)), math.min(weight + runs, MAX_WEIGHT)
+  end
+
+  local average, recent = parse_averages(redis.call('HMGET', history, 'average', 'recent'))
+  average = average or {micros = 0, weight = 0}
+  recent = recent or average
+  local intervals = math.abs(now - (recent.at or now)) / measure_every
+
+  local average_micros, average_weight = with_runs(average, 1)
+  local recent_micros, recent_weight = with_runs(recent, KEPT_WEIGHT ^ intervals)
+  redis.call('HSET', history, 'average', average_micros .. ' ' .. digits(average_weight),
+    'recent', string.format('%.0f %s %.2f %s', now, recent_micros, recent_weight, average_micros))
+end
+
 local tasks, totals = {}, {0, 0, 0, 0}
-for i = 3, #ARGV, 8 do
+for i = 3, #ARGV - 1, 8 do
   local counts = {}
   for j = 1, 4 do
     counts[j] = tonumber(ARGV[i + j])
@@ -64,9 +88,4 @@ elseif redis.call('HSET', history, 'running:' .. host, digits(now) .. ' ' .. run
   has_grown = true
 end
 if has_grown then delete_outdated() end
-if runs == 0 then return end
-
-local average, weight = string.match(redis.call('HGET', history, 'average') or '', '^(%d+) (%d+)$')
-local total, count = (average or 0) * (weight or 0) + micros, (weight or 0) + runs
--- Earlier runs weigh as much as 100 at most, so that the average follows a change.
-redis.call('HSET', history, 'average', string.format('%.0f %.0f', total / count, math.min(count, 100)))
+if runs > 0 then add_to_averages(runs, micros) end
