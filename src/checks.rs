@@ -36,7 +36,7 @@ pub struct Finding {
     pub subject: &'static str,
     /// How it is on this server.
     pub text: String,
-    /// What to do about it. `None` if all is well, and for an unavailable Sentinel, since another one has answered.
+    /// What to do about it. `None` if all is well, and for Sentinels that are unavailable or disagree.
     ///
     /// `read_only` and `seeds` are warnings, which do not count as problems. They have their advice in the text.
     pub advice: Option<String>,

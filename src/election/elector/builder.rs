@@ -417,7 +417,7 @@ impl Builder {
     ///
     /// Leader work still begins only after `on_promote`. If a callback of an earlier term holds it up for the grace period,
     /// and for at least 5 s, this instance gives the term up to a standby. It contends again once its callbacks have caught up.
-    /// If it knows of no standby, it waits for at least 5 minutes, or 25 s after a step-down.
+    /// If it knows of no standby, it waits for at least 5 minutes.
     ///
     /// Defaults to neither: a release waits for one [`safety_margin`](Self::safety_margin).
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {

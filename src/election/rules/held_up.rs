@@ -13,8 +13,6 @@ pub(crate) const HELD_UP_AFTER: Duration = Duration::from_secs(5);
 pub(crate) enum Replacement {
     /// The store lists a live standby.
     Listed,
-    /// None is listed, but this instance has stepped down, so its program may know of one.
-    Expected,
     /// It is probably alone. But Go instances, and other programs that share the lease key, are never listed.
     Unknown,
 }
@@ -22,12 +20,25 @@ pub(crate) enum Replacement {
 /// When to give up a term whose work has waited since this time for one callback of an ended term.
 ///
 /// This is for callbacks that only notify. A short grace period says nothing about how slow those may be. If nobody takes
-/// over, giving up delays the job by another `on_demote`. So the less likely a replacement is, the longer the work waits.
+/// over, giving up delays the job by another `on_demote`. So without a known standby, the work waits much longer.
 pub(crate) fn gives_up_at(waiting_since: Instant, replacement: Replacement, timing: &Timing) -> Instant {
     let shortest_wait = match replacement {
         Replacement::Listed => HELD_UP_AFTER,
-        Replacement::Expected => Duration::from_secs(25),
         Replacement::Unknown => Duration::from_secs(5 * 60),
     };
     waiting_since + timing.grace_period.max(shortest_wait)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::election::model::Options;
+
+    #[test]
+    fn a_held_up_term_is_given_up_in_the_end_even_without_a_known_standby() {
+        let timing = Options::default().check().expect("the defaults");
+        let ends = [Replacement::Listed, Replacement::Unknown]
+            .map(|it| gives_up_at(Instant::from_millis(0), it, &timing));
+        assert_eq!(ends, [5000, 300_000].map(Instant::from_millis));
+    }
 }

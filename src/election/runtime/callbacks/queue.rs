@@ -44,8 +44,6 @@ pub(crate) struct TermCall {
     pub(super) queued_at: Instant,
     /// Whether leader work has waited long for this promotion.
     has_held_up_work: bool,
-    /// Whether the election's previous term ended in a step-down.
-    follows_step_down: bool,
 }
 
 impl TermCall {
@@ -117,7 +115,6 @@ impl CallQueue {
             place: pending.next_place(),
             queued_at: Instant::now(),
             has_held_up_work: false,
-            follows_step_down: previous_end == Some(Reason::SteppedDown),
         };
         self.push(pending, term.place, Call::Promote(term.clone(), guard));
         term
@@ -348,13 +345,7 @@ impl PendingCalls {
         }
         let next = self.next_promotion().filter(|next| next.holds_up_work())?;
 
-        let replacement = if has_standby {
-            Replacement::Listed
-        } else if next.follows_step_down {
-            Replacement::Expected
-        } else {
-            Replacement::Unknown
-        };
+        let replacement = if has_standby { Replacement::Listed } else { Replacement::Unknown };
         if running.costs_term(next, replacement, rules) {
             running.log(Consequence::Yields);
             self.is_catching_up = true;

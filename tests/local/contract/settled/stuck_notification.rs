@@ -65,8 +65,6 @@ fn an_instance_whose_work_cannot_start_keeps_its_term_until_there_is_a_standby()
     });
 }
 
-/// It has stepped down, so in the end it yields even without a known standby.
-///
 /// If it contended sooner, a slow `on_demote` of each term that it gives up would cost it the next one.
 #[test]
 #[ignore = "slow"]
@@ -82,6 +80,11 @@ fn an_instance_whose_work_cannot_start_yields_until_its_callbacks_have_caught_up
         gate.hold(|| {
             let report = instance.next_error(ErrorKind::Overrun);
             assert!(report.starts_with("on_demote"), "{report}");
+            // A standby takes over, and leaves again.
+            let standby =
+                Program { ttl: SAFE_TTL, on_demote: None, ..program.clone() }.start_beside(&instance);
+            works.recv_timeout(CAP).expect("the standby takes over");
+            drop(standby);
             wait_until(|| program.lease().is_none());
             assert_eq!(instance.handle.health(), Ok(()));
         });
