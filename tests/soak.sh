@@ -20,7 +20,7 @@ format=$(awk '/^[^#]/ { format = $3 } END { print format }' tests/releases.txt)
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
 timing       8  deadlines, takeovers, handovers and stops, measured
-failover    25  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off
+failover    25  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off; installs haproxy
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 schedules    3  10,000 stored schedules through kills, deploys and edits, and a rollback; needs the git history
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
@@ -78,8 +78,10 @@ run() {
         if ((short)); then
             # This still has each kind of server and each fault. The tests mostly wait for their servers, so they run side by side.
             cargo test --test soak -- --test-threads=4 --show-output failover:: \
-                --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped --skip distant::
+                --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped --skip distant:: --skip haproxy::
         else
+            PATH=$PATH:/usr/sbin
+            type -P haproxy >/dev/null || tests/scripts/install_packages.sh haproxy
             soak failover::
         fi
         ;;

@@ -3,6 +3,7 @@
 
 mod data_loss;
 mod distant;
+mod haproxy;
 mod partitions;
 pub(crate) mod planned;
 mod queue;
