@@ -92,6 +92,11 @@ fn cause(setup: &Setup, Fault { act, lasts, seed, .. }: Fault) -> Option<String>
         Act::ExtraReplica => {
             servers.add_and_remove_replica(primary, lasts).map(|()| format!("node {primary}"))
         }
+        Act::StalePrimary => {
+            let sentinel = sentinel?;
+            servers.with_stale_primary(sentinel, || stall_halfway(setup, primary, lasts))?;
+            Some(format!("node {sentinel}"))
+        }
         Act::Deploy => {
             let version = setup.version.fetch_add(1, Ordering::Relaxed) + 1;
             for machine in 0..INSTANCES {
@@ -110,6 +115,16 @@ fn cause(setup: &Setup, Fault { act, lasts, seed, .. }: Fault) -> Option<String>
             Some(instance)
         }
     }
+}
+
+/// Freezes the server for the middle third of this time. The judge sees that as an ordinary freeze.
+fn stall_halfway(setup: &Setup, node: usize, lasts: Duration) {
+    sleep(lasts / 3);
+    let since = now_us();
+    if let Some(target) = on_server(&setup.servers, node, OnServer::Freeze, lasts / 3) {
+        setup.recorder.add(Event::Fault { act: Act::Server(OnServer::Freeze), target, since });
+    }
+    sleep(lasts / 3);
 }
 
 fn on_instance(setup: &Setup, machine: usize, act: OnInstance, lasts: Duration) -> Option<()> {

@@ -79,6 +79,14 @@ impl Network {
         bus.retarget((Ipv4Addr::LOCALHOST, port + 10_000).into());
     }
 
+    /// Resets the instances' connections to a node, and leads their new ones to this port.
+    pub(super) fn redirect_instances(&self, node: usize, port: u16) {
+        for proxy in &self.nodes[node].instances {
+            proxy.retarget((Ipv4Addr::LOCALHOST, port).into());
+            proxy.reset_all();
+        }
+    }
+
     /// For each announced port, the one that this instance must use.
     pub(super) fn routes(&self, instance: usize) -> BTreeMap<u16, u16> {
         self.nodes.iter().map(|node| (node.data.port(), node.instances[instance].port())).collect()

@@ -56,6 +56,8 @@ pub(super) enum Act {
     HalfMoveSlot,
     /// Adds a replica, and removes it when the fault ends.
     ExtraReplica,
+    /// An old primary returns with a Sentinel of its own, and the real primary then stalls.
+    StalePrimary,
     /// Replaces all instances in turn, with other strict settings.
     Deploy,
     /// The jobs and tasks of one instance fail.
@@ -108,6 +110,10 @@ pub(super) enum OnData {
 impl Act {
     pub(super) fn erases_data(self) -> bool {
         matches!(self, Self::Data(_) | Self::Server(OnServer::RestartEmpty))
+    }
+
+    fn starts_instances(self) -> bool {
+        matches!(self, Self::Instance(OnInstance::Kill | OnInstance::Stop) | Self::Deploy)
     }
 
     fn affects_only_instances(self) -> bool {
@@ -168,6 +174,8 @@ pub(super) fn draw(topology: Topology, seed: u64, mut left: Duration) -> Vec<Rou
         // Strict mode refuses any replica of a single server.
         if topology != Single && rounds.len() % 2 == 0 {
             begin_with_extra_replica(&mut round, &mut dice);
+        } else if topology == Sentinel {
+            begin_with_stale_primary(&mut round, &mut dice);
         }
         rounds.push(round);
         left = left.saturating_sub(ROUND);
@@ -181,6 +189,17 @@ fn begin_with_extra_replica(round: &mut Round, dice: &mut StdRng) {
     let lasts = dice.random_range(2000..=6000) * MS;
     round.faults.retain(|fault| fault.act.affects_only_instances() || fault.at > lasts + 500 * MS);
     round.faults.insert(0, Fault { at: Duration::ZERO, lasts, act: Act::ExtraReplica, seed: dice.random() });
+}
+
+/// An instance can reject a stale Sentinel only if it has heard both of the others. So the servers have no other fault
+/// meanwhile, and instances are either restarted or disturbed, but not both.
+fn begin_with_stale_primary(round: &mut Round, dice: &mut StdRng) {
+    let lasts = dice.random_range(6000..=12_000) * MS;
+    let has_restarts: bool = dice.random();
+    let may_overlap = |act: Act| act.affects_only_instances() && act.starts_instances() == has_restarts;
+    // The margin is for starting the two servers on a busy machine.
+    round.faults.retain(|fault| may_overlap(fault.act) || fault.at > lasts + 2000 * MS);
+    round.faults.insert(0, Fault { at: Duration::ZERO, lasts, act: Act::StalePrimary, seed: dice.random() });
 }
 
 fn draw_round(topology: Topology, seed: u64, length: Duration, may_erase: bool) -> Round {

@@ -3,6 +3,7 @@
 mod cluster;
 mod routine;
 mod sentinel;
+mod stale;
 mod witness;
 
 use std::collections::BTreeMap;
@@ -56,6 +57,16 @@ impl Topology {
     pub(super) fn sentinels(self) -> Range<usize> {
         self.servers().end..self.servers().end + if self == Self::Sentinel { 3 } else { 0 }
     }
+
+    /// The node of the network at which an old primary returns. At other times, nothing runs there.
+    fn stale_primary(self) -> Option<usize> {
+        (self == Self::Sentinel).then_some(self.sentinels().end)
+    }
+
+    /// The number of nodes in the network.
+    fn nodes(self) -> usize {
+        self.stale_primary().map_or(self.sentinels().end, |last| last + 1)
+    }
 }
 
 pub(super) struct Servers {
@@ -83,7 +94,7 @@ impl Servers {
     pub(super) fn start(topology: Topology, recorder: &Recorder, history: &Path) -> Self {
         let mut servers = Self {
             topology,
-            network: Network::new(topology.sentinels().end),
+            network: Network::new(topology.nodes()),
             nodes: Vec::new(),
             slots: Mutex::default(),
             witnesses: Vec::new(),

@@ -7,6 +7,9 @@ use harness::{CAP, eventually};
 use super::{Outcome, Servers, ensure};
 use crate::chaos::network::HOST;
 
+/// For how long a primary must be silent before a failover begins.
+pub(super) const DOWN_AFTER_MS: u32 = 1500;
+
 impl Servers {
     pub(super) fn start_sentinels(&mut self) {
         let primary = self.port(0);
@@ -24,7 +27,7 @@ impl Servers {
                  sentinel announce-ip {HOST}\n\
                  sentinel announce-port {}\n\
                  sentinel monitor main {HOST} {primary} 2\n\
-                 sentinel down-after-milliseconds main 1500\n\
+                 sentinel down-after-milliseconds main {DOWN_AFTER_MS}\n\
                  sentinel failover-timeout main 3000\n\
                  sentinel parallel-syncs main 2\n",
                 self.port(node)
