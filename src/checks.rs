@@ -13,8 +13,6 @@ use crate::records::fields;
 use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, acl_pattern, shortened};
 
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
-/// How the text of a warning begins.
-const WARNING: &str = "warning: ";
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
 const SUPPORT_ADVICE: &str =
     "the refusal does not come from an ACL, so check what your server or proxy supports";
@@ -49,12 +47,12 @@ impl Finding {
 
     /// A risk that does not count as a problem, so that `taskrunner check` still succeeds.
     fn warning(subject: &'static str, text: &str) -> Self {
-        Self { subject, text: format!("{WARNING}{text}"), advice: None }
+        Self { subject, text: format!("warning: {text}"), advice: None }
     }
 
     #[cfg(feature = "cli")]
     pub(crate) fn is_warning(&self) -> bool {
-        self.text.starts_with(WARNING)
+        matches!(self.subject, "read_only" | "seeds" | "sentinels")
     }
 
     pub(crate) fn problem(subject: &'static str, text: impl Into<String>, advice: impl Into<String>) -> Self {

@@ -34,9 +34,7 @@ pub(crate) fn run(options: &CheckOptions) -> Result<ExitCode, CliError> {
         Some(group) => problems += print_lease(group, mem::take(&mut found), options.format)?,
         // Findings about rights name the refused command, which a script's error may not.
         None => found.retain(|finding| {
-            finding.subject == "sentinels"
-                || finding.is_warning()
-                || (finding.subject == "rights" && finding.advice.is_some())
+            finding.is_warning() || (finding.subject == "rights" && finding.advice.is_some())
         }),
     }
     if options.tasks {
@@ -83,7 +81,7 @@ fn trial_text(group: &str, found: &[Finding], layout: Layout) -> Vec<String> {
     let mut lines = vec![format!("tried the task queue in scratch group {group}")];
     for finding in found {
         let verdict = match finding.advice {
-            None if finding.subject == "sentinels" || finding.is_warning() => "note",
+            None if finding.is_warning() => "note",
             None => "ok",
             Some(_) if finding.text == trial::NOT_TRIED => "-",
             Some(_) => "FAILED",

@@ -1,7 +1,5 @@
 //! Asks the *seeds*, the nodes that a cluster's URL names, one by one.
 
-use std::time::Duration;
-
 use redis::{Cmd, Value};
 
 use super::connection::Connection;
@@ -9,8 +7,8 @@ use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::Topology;
 use crate::redis::endpoint::server::Address;
 
-/// A silent seed must leave time for the others.
-const SEED_LIMIT: Duration = Duration::from_millis(800);
+/// Each seed gets at most this part of the time left, so that silent ones leave time for the others.
+const SEED_PARTS: usize = 3;
 
 impl Connection {
     /// Sends a command without a key to each seed, if there are several. Returns the address and the reply of each one that
@@ -22,7 +20,7 @@ impl Connection {
         };
         let ask = |seed: &Address| {
             let Address::Tcp { host, port } = seed else { return None };
-            let reply = self.call_node(host, i64::from(*port), command, &deadline.at_most(SEED_LIMIT));
+            let reply = self.call_node(host, i64::from(*port), command, &deadline.share(SEED_PARTS));
             Some((seed.to_string(), reply.ok()?))
         };
         seeds.iter().filter_map(ask).collect()

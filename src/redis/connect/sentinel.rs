@@ -9,7 +9,7 @@ use crate::base::{Instant, log};
 use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::poller::{Poller, Pollers};
 use crate::redis::endpoint::primary::search::{PrimarySearch, SearchFailure, SearchStep};
-use crate::redis::endpoint::sentinel::{Sentinels, Waiter};
+use crate::redis::endpoint::sentinel::{ExtraPolls, Sentinels, Waiter};
 use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, more_useful};
 
@@ -139,7 +139,7 @@ impl<'a> AnswerWait<'a> {
     /// A poll that began during an outage can stay stuck after it. It may also be merely slow, so it goes on.
     fn for_first_vote(&mut self, asked_at: Instant) -> Result<(), CallError> {
         let awaited = self.sentinels.awaited(asked_at);
-        if let Err(due) = self.sentinels.claim_extra_polls(&awaited, self.overdue_after) {
+        if let ExtraPolls::NotBefore(due) = self.sentinels.claim_extra_polls(&awaited, self.overdue_after) {
             return self.until(due);
         }
         for number in awaited {

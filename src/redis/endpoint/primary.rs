@@ -56,13 +56,13 @@ pub(in crate::redis) struct PrimaryChoice<C> {
 struct OpenConnection<C> {
     handle: C,
     server: Address,
-    /// The servers that it has tried in vain, and that have not worked since.
+    /// The better servers that it has tried in vain, and that have not worked since.
     failed: Vec<Address>,
 }
 
 impl<C> PrimaryChoice<C> {
-    pub(in crate::redis) fn new(sentinels: usize) -> Self {
-        Self { votes: Votes::new(sentinels), connections: Vec::new() }
+    pub(in crate::redis) fn new(votes: Votes) -> Self {
+        Self { votes, connections: Vec::new() }
     }
 
     pub(in crate::redis) fn votes(&self) -> &Votes {
@@ -129,7 +129,7 @@ mod tests {
             ("a newer epoch", [("a", 1), ("a", 1), ("a", 1)], (2, Some(("b", 2))), true),
             ("a majority without epochs", [("a", 0), ("b", 0), ("a", 0)], (2, Some(("b", 0))), true),
             ("epochs that start again", [("b", 0), ("b", 0), ("a", 7)], (2, Some(("b", 0))), true),
-            ("a promotion of the failed server", [("a", 1), ("a", 1), ("a", 1)], (2, Some(("x", 2))), true),
+            ("a promotion of the failed server", [("a", 1), ("a", 1), ("x", 2)], (2, Some(("x", 3))), true),
             ("a minority without epochs", [("a", 0), ("a", 0), ("a", 0)], (2, Some(("b", 0))), false),
             ("a majority that lags", [("a", 2), ("b", 1), ("c", 0)], (2, Some(("b", 1))), false),
             ("a tie", [("b", 1), ("a", 1), ("a", 1)], (2, Some(("c", 1))), false),
@@ -137,7 +137,7 @@ mod tests {
             ("no answer", [("a", 2), ("b", 1), ("b", 1)], (0, None), false),
         ] {
             let now = Instant::from_millis(0);
-            let mut choice = PrimaryChoice::new(3);
+            let mut choice = PrimaryChoice::new(Votes::new(3));
             for (sentinel, vote) in before.into_iter().enumerate() {
                 choice.record(sentinel, named(vote), now);
             }

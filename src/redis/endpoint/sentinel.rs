@@ -8,7 +8,7 @@ use std::{io, mem};
 use super::poller::Pollers;
 use super::primary::PrimaryChoice;
 use super::primary::search::{PrimarySearch, SearchStep};
-use super::primary::votes::{PollResult, PrimaryCandidate};
+use super::primary::votes::{PollResult, PrimaryCandidate, Votes};
 use super::server::{Address, Server};
 use crate::base::{Instant, PerProcess, locked, log};
 use crate::redis::deadline::{Deadline, Waker};
@@ -39,6 +39,12 @@ pub(in crate::redis) struct Waiter {
     pub(in crate::redis) waker: Waker,
     /// The time that it can spare for one poll.
     poll_limit: Duration,
+}
+
+/// Whether a waiting call may poll the Sentinels over new connections.
+pub(in crate::redis) enum ExtraPolls {
+    Start,
+    NotBefore(Instant),
 }
 
 struct Answers {
@@ -78,7 +84,7 @@ enum TroubleNews {
 /// For the polling threads.
 impl Sentinels {
     pub(in crate::redis) fn new(servers: Vec<Server>, primary: String) -> Self {
-        let answers = PerProcess::new(Mutex::new(Answers::new(servers.len())));
+        let answers = PerProcess::new(Mutex::new(Answers::new(Votes::new(servers.len()))));
         Self { servers, primary, answers, pollers: PerProcess::default() }
     }
 
@@ -188,8 +194,12 @@ impl Sentinels {
         }
     }
 
+    /// A forked child keeps the votes, which protect it while Sentinels restart.
     fn answers(&self) -> MutexGuard<'_, Answers> {
-        locked(self.answers.get_or(|_| Mutex::new(Answers::new(self.servers.len()))))
+        locked(self.answers.get_or(|inherited| {
+            let votes = inherited.try_lock().map(|answers| answers.choice.votes().clone());
+            Mutex::new(Answers::new(votes.unwrap_or_else(|_| Votes::new(self.servers.len()))))
+        }))
     }
 }
 
@@ -220,22 +230,21 @@ impl Sentinels {
         self.answers().choice.votes().awaited(since)
     }
 
-    /// Lets the caller start extra polls if each poll of the `awaited` Sentinels has run for this long. Otherwise returns when to
-    /// ask again. All calls share that pace.
+    /// Lets the caller start extra polls if each poll of the `awaited` Sentinels has run for this long. All calls share that pace.
     pub(in crate::redis) fn claim_extra_polls(
         &self,
         awaited: &[usize],
         overdue_after: Duration,
-    ) -> Result<(), Instant> {
+    ) -> ExtraPolls {
         let mut answers = self.answers();
         let now = Instant::now();
         let starts = awaited.iter().map(|number| answers.polls[*number].running_since.unwrap_or(now));
         let due = starts.chain(answers.extra_polls_at).max().unwrap_or(now) + overdue_after;
         if now < due {
-            return Err(due);
+            return ExtraPolls::NotBefore(due);
         }
         answers.extra_polls_at = Some(now);
-        Ok(())
+        ExtraPolls::Start
     }
 
     /// Notes the server of a new connection. If that is a fallback, `cause` says why the better one has failed.
@@ -312,10 +321,10 @@ impl Sentinels {
 }
 
 impl Answers {
-    fn new(sentinels: usize) -> Self {
+    fn new(votes: Votes) -> Self {
         Self {
-            choice: PrimaryChoice::new(sentinels),
-            polls: vec![PollState::default(); sentinels],
+            polls: vec![PollState::default(); votes.sentinel_count()],
+            choice: PrimaryChoice::new(votes),
             waiters: Vec::new(),
             extra_polls_at: None,
             disagreement: Trouble::default(),

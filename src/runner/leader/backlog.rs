@@ -182,7 +182,7 @@ impl GroupReading {
     }
 
     fn add_up(&self, readings: Vec<(&QueueStore, QueueReading)>, total: &mut GroupBacklog) {
-        let has_slowed_down = readings.iter().all(|(_, reading)| self.is_much_slower_than(reading));
+        let has_slowed_down = readings.iter().all(|(_, reading)| self.is_too_slow_for(reading));
         for (store, QueueReading { backlog, is_paused, averages, limits }) in readings {
             let average = match averages {
                 None => self.average,
@@ -200,8 +200,8 @@ impl GroupReading {
     }
 
     /// Whether the group's last runs took too long to be this queue's usual ones. If that holds for all queues, tasks
-    /// have become slower.
-    fn is_much_slower_than(&self, queue: &QueueReading) -> bool {
+    /// have become slower. An empty queue that has had no runs cannot explain them either.
+    fn is_too_slow_for(&self, queue: &QueueReading) -> bool {
         match queue.averages {
             Some(own) => self.average > own.usual.max(own.recent).saturating_mul(2),
             None => queue.backlog.length == 0,

@@ -12,12 +12,15 @@ use fork::Fork;
 use harness::cluster::join;
 use harness::electors::{LONG, MS, leads};
 use harness::procfs::our_threads;
+use harness::sentinels::MASTER;
 use harness::tls::{Authority, ONLY_TLS, TlsServer, is_here};
 use harness::tokens::{TOPOLOGIES, TokenServers, Topology, token};
 use harness::{CAP, Gate, Server, in_own_process, wait_until};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 use taskrunner::election::{Credentials, RedisStore, RunLog, Tls, inspect};
 use taskrunner::runner::{Client, Completion, Context, Monitor, Task, TaskRunner, TaskWithResult};
+
+use super::stale_sentinels::sentinel_of;
 
 /// A forked process. Dropping it kills it.
 struct Child(Option<Pid>);
@@ -245,6 +248,20 @@ fn a_child_follows_the_sentinels_with_its_own_threads() {
         });
         child.succeeds();
         assert_eq!([old, new].map(|server| server.command(&["XLEN", "tasks:queue"]).int()), [2, 1]);
+    });
+}
+
+#[test]
+fn a_child_keeps_the_votes_of_sentinels_that_are_away() {
+    in_own_process(|| {
+        let servers = [(); 2].map(|()| Server::start());
+        let [mut good, stale] = [(0, 1), (1, 0)].map(|(server, epoch)| sentinel_of(&servers[server], epoch));
+        let store = RedisStore::sentinel([good.url(), stale.url()], MASTER).expect("a good URL");
+        // This client ends with its threads, so nobody is recording a vote at the fork.
+        echo().dispatch(&client_of(&store), &0).expect("it is dispatched");
+        good.kill();
+        Child::fork(|| _ = echo().dispatch(&client_of(&store), &1).expect("it is dispatched")).succeeds();
+        assert_eq!(servers.map(|server| server.command(&["XLEN", "tasks:queue"]).int()), [2, 0]);
     });
 }
 

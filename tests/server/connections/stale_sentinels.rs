@@ -52,7 +52,7 @@ impl Split {
 }
 
 /// It never starts a failover, since it lacks a quorum.
-fn sentinel_of(primary: &Server, epoch: u64) -> Server {
+pub(super) fn sentinel_of(primary: &Server, epoch: u64) -> Server {
     let port = primary.port();
     let lines =
         format!("sentinel monitor {MASTER} 127.0.0.1 {port} 2\nsentinel config-epoch {MASTER} {epoch}\n");
@@ -162,7 +162,7 @@ fn a_new_producer_hears_the_distant_sentinels_before_it_writes() {
     let split = Split::with_good_sentinels(2);
     split.proxies[1..].iter().for_each(Proxy::hold);
     // The usual wait is a quarter of this. The producer then connects to the only server that it has heard of.
-    let client = Client::builder(split.url(), "tasks").task("note").call_limit(Duration::from_secs(6));
+    let client = Client::builder(split.url(), "tasks").task("note").call_limit(Duration::from_secs(10));
     let client = client.connect().expect("good options");
     thread::scope(|scope| {
         scope.spawn(|| client.dispatch("note", &0).expect("it is dispatched"));

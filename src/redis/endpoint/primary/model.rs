@@ -23,10 +23,13 @@ const PROMOTED: usize = 2;
 
 type Story = fn(&mut StdRng) -> Verdict;
 
-const SET_UPS: [(&str, Story); 9] = [
+const SET_UPS: [(&str, Story); 12] = [
     ("an outage beside a stale Sentinel", outage_beside_a_stale_sentinel),
     ("good Sentinels that restart", good_sentinels_restart),
     ("distant good Sentinels", distant_good_sentinels),
+    ("good Sentinels that stall for longer than a poll", good_sentinels_stall_during_a_long_call),
+    ("one Sentinel is pointed at the stale server", one_is_pointed_at_the_stale_server),
+    ("a server that once failed becomes the best", an_old_failure_is_forgotten),
     ("one against one", one_against_one),
     ("rebuilt Sentinels", all_are_rebuilt),
     ("a dead server with the highest epoch", highest_epoch_is_dead),
@@ -198,6 +201,41 @@ fn distant_good_sentinels(rng: &mut StdRng) -> Verdict {
     }
     settles_on(REAL, &mut world)?;
     never_used(STALE, &world)
+}
+
+fn good_sentinels_stall_during_a_long_call(rng: &mut StdRng) -> Verdict {
+    let mut world = beside_a_stale_sentinel(rng.random_range(1..=4), rng);
+    world.site.call_limit = 10_000;
+    each(&mut world, |sentinel| sentinel.health = if sentinel.names.0 == REAL { Stalled } else { Up });
+    world.start_client(0);
+    world.run(4000)?;
+    each(&mut world, |sentinel| sentinel.health = Up);
+    settles_on(REAL, &mut world)?;
+    never_used(STALE, &world)
+}
+
+fn one_is_pointed_at_the_stale_server(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&[(REAL, 1); 3], rng);
+    settles_on(REAL, &mut world)?;
+    for sentinel in &mut world.site.sentinels[1..] {
+        sentinel.health = Dead;
+    }
+    world.run(1000)?;
+    world.site.sentinels[0].names = (STALE, 0);
+    all_use_within(SETTLES_IN, REAL, &mut world)
+}
+
+fn an_old_failure_is_forgotten(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&[(REAL, 1); 2], rng);
+    world.site.servers[REAL] = Stalled;
+    world.start_client(0);
+    // The failover comes while the client tries to connect.
+    world.run(6 * TICK)?;
+    world.site.sentinels[0].names = (PROMOTED, 2);
+    settles_on(PROMOTED, &mut world)?;
+    world.site.servers[REAL] = Up;
+    world.site.sentinels[0].restart((PROMOTED, 0));
+    settles_on(REAL, &mut world)
 }
 
 fn one_against_one(rng: &mut StdRng) -> Verdict {

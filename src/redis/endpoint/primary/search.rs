@@ -21,6 +21,8 @@ pub(in crate::redis) struct PrimarySearch<C> {
     /// The servers that it has tried in vain. It tries none of them again.
     failed: Vec<Address>,
     tries: usize,
+    /// Whether no connection had chosen a server when this one got its first vote.
+    is_first: bool,
     /// The numbers of the Sentinels that it last waited for in vain.
     unanswered: Vec<usize>,
 }
@@ -71,6 +73,7 @@ impl<C> PrimarySearch<C> {
             asked_at: now,
             failed: Vec::new(),
             tries: 0,
+            is_first: false,
             unanswered: Vec::new(),
         }
     }
@@ -93,7 +96,7 @@ impl<C> PrimarySearch<C> {
         self.stage = SearchStage::Asking;
     }
 
-    /// The next step. `end` is the caller's deadline, which a stop can move forward.
+    /// The next step. `end` is the caller's deadline, which a stop can shorten.
     pub(in crate::redis) fn next(
         &mut self,
         choice: &mut PrimaryChoice<C>,
@@ -111,6 +114,7 @@ impl<C> PrimarySearch<C> {
             }
             SearchStage::FirstVote if choice.votes.count_since(self.asked_at) > 0 => {
                 let until = now + end.saturating_duration_since(now) / LATE_PARTS;
+                self.is_first |= !choice.votes.has_chosen();
                 self.stage = SearchStage::OtherVotes { until };
                 self.next(choice, now, end)
             }
@@ -136,7 +140,7 @@ impl<C> PrimarySearch<C> {
                     return self.try_next_server(choice);
                 }
                 let until = *at + end.saturating_duration_since(*at) / DOUBT_PARTS;
-                let is_in_doubt = choice.votes.is_first_choice_in_doubt(server, self.asked_at);
+                let is_in_doubt = self.is_first && choice.votes.is_in_doubt(server, self.asked_at);
                 if is_in_doubt && now < until && Rule::FirstWaitsLonger.applies() {
                     return SearchStep::AwaitOthers { until };
                 }
@@ -169,7 +173,9 @@ impl<C> PrimarySearch<C> {
             mem::replace(&mut self.stage, SearchStage::Asking)
         {
             choice.note_working(&server);
-            choice.connections.push(OpenConnection { handle, server, failed: mem::take(&mut self.failed) });
+            // Other failures are forgotten, since nobody would probe those servers.
+            let failed = choice.votes.better_than(&server);
+            choice.connections.push(OpenConnection { handle, server, failed });
         }
     }
 }

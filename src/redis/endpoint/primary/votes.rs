@@ -45,7 +45,7 @@ pub(in crate::redis) struct PrimaryCandidate {
 }
 
 /// The answers of all Sentinels.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(in crate::redis) struct Votes {
     voters: Vec<Voter>,
     /// Whether a connection has chosen a server by these votes. They start afresh when all have lapsed.
@@ -73,7 +73,7 @@ impl PrimaryCandidate {
 
 /// Recording answers.
 impl Votes {
-    pub(super) fn new(sentinels: usize) -> Self {
+    pub(in crate::redis) fn new(sentinels: usize) -> Self {
         Self { voters: vec![Voter::default(); sentinels], has_chosen: false }
     }
 
@@ -87,8 +87,10 @@ impl Votes {
         let PollResult::Named { vote, is_same_connection } = result else { return };
         self.drop_lapsed(now);
         self.voters[sentinel].voted_at = Some(now);
+        // This is a failover unless the Sentinel has restarted, or an operator has reset its epoch.
         if let Some(old) = self.voters[sentinel].vote.replace(vote.clone())
             && old.server != vote.server
+            && old.epoch <= vote.epoch
             && is_same_connection
             && Rule::VoteFollows.applies()
         {
@@ -119,7 +121,7 @@ impl Votes {
         self.has_chosen &= self.voters.iter().any(|voter| voter.vote.is_some());
     }
 
-    /// A running Sentinel changes its vote only in a failover, which also outdates the equal votes of others.
+    /// A failover also outdates the votes of the Sentinels that cannot tell us so.
     fn move_unreachable(&mut self, from: &Address, to: &Vote) {
         for voter in &mut self.voters {
             if voter.has_failed && voter.vote.as_ref().is_some_and(|vote| vote.server == *from) {
@@ -188,7 +190,11 @@ impl Votes {
 
 /// Who has answered.
 impl Votes {
-    pub(super) fn sentinel_count(&self) -> usize {
+    pub(super) fn has_chosen(&self) -> bool {
+        self.has_chosen
+    }
+
+    pub(in crate::redis) fn sentinel_count(&self) -> usize {
         self.voters.len()
     }
 
@@ -219,12 +225,12 @@ impl Votes {
         (0..self.voters.len()).filter(|number| !is_done(&self.voters[*number])).collect()
     }
 
-    /// Whether this would be the first choice, the server lacks a majority, and a Sentinel without a vote may yet answer.
-    pub(super) fn is_first_choice_in_doubt(&self, server: &Address, since: Instant) -> bool {
+    /// Whether the server lacks a majority, and a Sentinel without a vote may yet answer.
+    pub(super) fn is_in_doubt(&self, server: &Address, since: Instant) -> bool {
         let votes = self.voters.iter().flat_map(|voter| &voter.vote).filter(|vote| vote.server == *server);
         let has_majority = votes.count() > self.voters.len() / 2;
-        let is_unheard = |number| self.of(number).is_none() && !self.was_polled(number, since);
-        !self.has_chosen && !has_majority && (0..self.voters.len()).any(is_unheard)
+        let is_unheard = |voter: &Voter| voter.vote.is_none() && !voter.has_answered(since);
+        !has_majority && self.voters.iter().any(is_unheard)
     }
 }
 

@@ -20,10 +20,11 @@ use std::cell::OnceCell;
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
+use rand::RngExt;
 use redis::cmd;
 
 use super::message::{Delivery, Locking, OutboxMessage, deliverable_together, group_by_target};
-use crate::base::Instant;
+use crate::base::{Instant, rng};
 use crate::redis::Generation;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::connection::on_one_server;
@@ -70,7 +71,7 @@ struct OutboxPass {
 impl Default for Forwarder {
     fn default() -> Self {
         Self {
-            id: rand::random(),
+            id: rng().random(),
             pass: OutboxPass::default(),
             previous_end: 0,
             has_left: false,

@@ -4,7 +4,7 @@
 
 use super::super::PrimaryChoice;
 use super::super::search::{PrimarySearch, SearchStep};
-use super::super::votes::{PollResult, Vote};
+use super::super::votes::{PollResult, Vote, Votes};
 use crate::base::Instant;
 use crate::redis::endpoint::server::Address;
 
@@ -12,7 +12,7 @@ pub(super) const SERVERS: usize = 4;
 pub(super) const TICK: u64 = 100;
 /// As the guide states it.
 pub(super) const VOTE_LASTS: u64 = 180_000;
-/// The limit of a call, a poll and a probe.
+/// The limit of a poll and a probe, and by default of a call.
 const LIMIT: u64 = 2000;
 const POLL_PAUSE: u64 = 200;
 /// The pause after a probe, and after a poll that has failed.
@@ -46,6 +46,7 @@ pub(super) struct ModelSentinel {
 #[derive(Debug)]
 pub(super) struct Site {
     pub(super) now: u64,
+    pub(super) call_limit: u64,
     pub(super) servers: [Health; SERVERS],
     pub(super) sentinels: Vec<ModelSentinel>,
 }
@@ -65,6 +66,7 @@ pub(super) struct ModelClient {
     choice: PrimaryChoice<usize>,
     links: [Link; 2],
     pollers: Vec<ModelPoller>,
+    /// Never, until the first fallback.
     probe_at: u64,
 }
 
@@ -111,7 +113,10 @@ impl ModelSentinel {
 
 impl World {
     pub(super) fn new(sentinels: Vec<ModelSentinel>) -> Self {
-        Self { site: Site { now: 0, servers: [Health::Up; SERVERS], sentinels }, clients: Vec::new() }
+        Self {
+            site: Site { now: 0, call_limit: LIMIT, servers: [Health::Up; SERVERS], sentinels },
+            clients: Vec::new(),
+        }
     }
 
     pub(super) fn start_client(&mut self, cut_off: u8) {
@@ -119,10 +124,10 @@ impl World {
         self.clients.push(ModelClient {
             cut_off,
             has_used: [false; SERVERS],
-            choice: PrimaryChoice::new(sentinels.len()),
+            choice: PrimaryChoice::new(Votes::new(sentinels.len())),
             links: [Link::Closed, Link::Closed],
             pollers: vec![ModelPoller { begins_at: now + TICK, ..ModelPoller::default() }; sentinels.len()],
-            probe_at: now,
+            probe_at: u64::MAX,
         });
     }
 
@@ -204,11 +209,11 @@ impl ModelClient {
         for poller in &mut self.pollers {
             poller.heard.take_if(|(_, at)| *at + VOTE_LASTS <= now);
         }
-        let old = self.pollers[number].heard.replace((new, now)).map(|((server, _), _)| server);
-        if is_same_connection && old != Some(new.0) {
+        let Some((old, _)) = self.pollers[number].heard.replace((new, now)) else { return };
+        if is_same_connection && old.0 != new.0 && old.1 <= new.1 {
             let unreachable = self.pollers.iter_mut().filter(|poller| poller.connected_to.is_none());
             for (named, _) in unreachable.flat_map(|poller| &mut poller.heard) {
-                if Some(named.0) == old {
+                if named.0 == old.0 {
                     *named = new;
                 }
             }
@@ -237,7 +242,7 @@ impl ModelClient {
                 let search = PrimarySearch::new(now);
                 self.links[link] = Link::Searching(Searching {
                     search,
-                    end: site.now + LIMIT,
+                    end: site.now + site.call_limit,
                     server: 0,
                     connects_until: None,
                 });
@@ -263,7 +268,10 @@ impl ModelClient {
                         *server = number_of(&next);
                         *connects_until = Some(site.now + end.saturating_sub(site.now) / parts as u64);
                     }
-                    SearchStep::Use { .. } => {
+                    SearchStep::Use { is_fallback } => {
+                        if is_fallback {
+                            self.probe_at = self.probe_at.min(site.now + BACKOFF);
+                        }
                         self.has_used[*server] = true;
                         self.links[link] = Link::Open(*server);
                         self.evict();
