@@ -10,6 +10,7 @@ mod escape;
 #[cfg(feature = "tls")]
 mod files;
 mod fork;
+mod interrupt;
 pub(crate) mod log;
 mod metrics;
 pub(crate) mod os;
@@ -34,6 +35,7 @@ pub(crate) use files::read_limited;
 pub(crate) use fork::PerProcess;
 #[cfg(feature = "runner")]
 pub(crate) use fork::rng;
+pub(crate) use interrupt::{CallOwner, interruptible};
 pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;

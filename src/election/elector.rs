@@ -50,6 +50,7 @@ pub use observer::Observer;
 /// | `tr-log`, `tr-wake`, `tr-drop` | Call the logger, the wakers of `ended()` and the destructors of jobs' errors for the other threads. If the system refuses the thread, the caller does that itself. | 50 ms after the last call |
 /// | `tr-lead` | Runs the work of `lead`, `service` or `every` for one term | when the work returns |
 /// | `tr-spawn` | Runs one job of [`Leadership::spawn`] | when the job returns |
+/// | `tr-interrupt` | Waits beside one call of [`Leadership::interruptible`], and wakes it | when that call returns |
 /// | `tr-shards` | For `Shards` only: updates the membership on its own connection, and assigns shards | on stop or drop |
 /// | `tr-sentinel` | Polls one Sentinel every 200 ms for a failover. Clones of a store share these threads. | when no connection needs it |
 /// | `tr-lookup` | Resolves a host name when connecting, and every 5 s while the connection is in use | after the lookup, which cannot be interrupted |

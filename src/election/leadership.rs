@@ -11,6 +11,7 @@ mod event;
 mod fence;
 mod guard;
 mod heartbeat;
+mod interrupt;
 mod lockout;
 mod run_scope;
 mod service_start;

@@ -16,6 +16,7 @@ mod fence_tokens;
 mod first_programs;
 mod following;
 mod handover;
+mod interruptible;
 mod leader_work;
 mod logging;
 mod lua;

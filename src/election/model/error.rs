@@ -410,12 +410,14 @@ impl Error {
             true => format!(
                 "a callback or release guard under token {token}, or a job that it has spawned, has not finished {since_end:.1?} after its term ended; \
                  this instance does not contend until it does, and the job may run twice; \
-                 restart this process if it hangs, or raise grace_period if the clean-up needs more time",
+                 restart this process if it hangs, or raise grace_period if the clean-up needs more time; \
+                 Leadership::interruptible ends a blocking call with its term",
             ),
             false => format!(
                 "the leader work under token {token} still runs {since_end:.1?} after its term ended; \
                  this instance does not contend until it returns, and the job may run twice; \
-                 restart this process if it hangs, or raise grace_period if the clean-up needs more time",
+                 restart this process if it hangs, or raise grace_period if the clean-up needs more time; \
+                 Leadership::interruptible ends a blocking call with its term",
             ),
         };
         Self::new(ErrorKind::Overrun, message)

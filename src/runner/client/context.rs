@@ -9,7 +9,7 @@ use crossbeam_channel::Receiver;
 
 use super::handle::Client;
 use super::test_queue::TestRun;
-use crate::base::{Instant, from_unix_ms, locked};
+use crate::base::{CallOwner, Instant, from_unix_ms, interruptible, locked, log};
 use crate::election::Elector;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Effects;
@@ -174,6 +174,42 @@ impl Context {
         }
     }
 
+    /// Makes a blocking call, such as a read or a query, and wakes it with `interrupt` when the task
+    /// [should end](Self::is_cancelled).
+    ///
+    /// The rules are those of [`Leadership::interruptible`](crate::election::Leadership::interruptible): another thread
+    /// repeats `interrupt` until `call` returns, and a success is always returned.
+    ///
+    /// # Errors
+    ///
+    /// - Those of [`sleep`](Self::sleep) if the task should already end, so that `call` does not run, or if `call` fails
+    ///   once the task should end.
+    /// - [`System`](ErrorKind::System) if the system refuses the thread. `call` does not run then.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::io::Read;
+    /// use std::net::{Shutdown, TcpListener, TcpStream};
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Context, ErrorKind, Task};
+    ///
+    /// let silent_peer = TcpListener::bind("127.0.0.1:0")?;
+    /// let stream = TcpStream::connect(silent_peer.local_addr()?)?;
+    /// let context = Context::for_test(Task::<()>::new("probe").timeout(Duration::from_millis(10)));
+    /// let read = || (&stream).read_exact(&mut [0; 4]);
+    /// let outcome = context.interruptible(read, || _ = stream.shutdown(Shutdown::Both));
+    /// assert_eq!(outcome.unwrap_err().kind(), ErrorKind::Overrun);
+    /// # Ok::<(), std::io::Error>(())
+    /// ```
+    pub fn interruptible<T, E>(
+        &self,
+        call: impl FnOnce() -> Result<T, E>,
+        interrupt: impl FnMut() + Send,
+    ) -> Result<Result<T, E>, Error> {
+        interruptible(self, call, interrupt)
+    }
+
     pub(crate) fn workflow(&self) -> MutexGuard<'_, RunWorkflow> {
         locked(&self.workflow)
     }
@@ -198,6 +234,30 @@ impl Context {
 
     pub(super) fn run(&self) -> &TaskRun {
         self.entry.run().expect("a context belongs to a task that has begun")
+    }
+}
+
+impl CallOwner for Context {
+    type Error = Error;
+
+    fn check_running(&self) -> Result<(), Error> {
+        self.check()
+    }
+
+    fn end_signal(&self) -> &Receiver<()> {
+        self.cancelled()
+    }
+
+    fn time_left(&self) -> Duration {
+        self.run().deadline().map_or(Duration::MAX, Instant::time_left)
+    }
+
+    fn thread_refused(name: &str, error: std::io::Error) -> Error {
+        Error::system(&format!("the thread {name}"), error)
+    }
+
+    fn warn(&self, message: &str) {
+        log::warn!("{}: {message}", self.entry.describe(self.task(), self.queue()));
     }
 }
 

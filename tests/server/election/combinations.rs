@@ -1,4 +1,4 @@
-//! Every way to run a job, crossed with the options of the election and with callbacks that hang or panic.
+//! Every way to run a job, crossed with the options of the election, with `interruptible`, and with callbacks that hang or panic.
 //!
 //! Each case has a group of its own. Only the task runner uses the server.
 
@@ -7,8 +7,10 @@ mod program;
 use std::thread;
 use std::time::Duration;
 
+use harness::electors::side_by_side;
 use harness::warnings::warnings;
 use harness::{CAP, Server, eventually, in_own_process, wait_until};
+use taskrunner::election::ErrorKind;
 
 use self::program::{HEARTBEAT, Instance, Program};
 
@@ -158,4 +160,34 @@ fn after_a_callback_hangs_or_panics_somebody_does_the_job_or_the_log_says_why_no
             assert!(instance.is_leader() && instance.is_healthy(), "{group}");
         }
     });
+}
+
+/// Checks in each way that a blocking call ends with its term, and that the job then starts again.
+fn interrupt_each_way(setting: Setting) {
+    let server = Server::start();
+    side_by_side(WAYS, |way| {
+        let mut program = Program::new(way, setting, Fault::None, &server.url());
+        let calls = program.block_in_job();
+        let instance = program.start(Fault::None);
+        let call = calls.recv_timeout(CAP).expect("the job blocks");
+
+        call.term.step_down();
+        assert_eq!(call.outcome.recv_timeout(CAP), Ok(Some(ErrorKind::NotLeading)), "{}", program.group);
+        let next = calls.recv_timeout(CAP).expect("the job starts again");
+        assert!(next.term.token() > call.term.token() && instance.is_healthy(), "{}", program.group);
+    });
+}
+
+#[test]
+fn an_interruptible_call_ends_with_its_term() {
+    interrupt_each_way(Setting::Defaults);
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_interruptible_call_does_so_with_the_other_settings_too() {
+    for setting in [Setting::Heartbeat, Setting::Awaited, Setting::Notifying, Setting::Strict, Setting::Rest]
+    {
+        interrupt_each_way(setting);
+    }
 }

@@ -68,7 +68,7 @@ fn report_overdue(
     };
     let what = format!(
         "{} still runs after {} s, although {why}; another worker takes its place until it \
-         returns; let it use context.sleep() or is_cancelled()",
+         returns; let it use context.sleep() or is_cancelled(), or interruptible() around a blocking call",
         fetched.describe(&run.task, &queue.store.name),
         now.saturating_duration_since(run.began).as_secs(),
     );

@@ -9,7 +9,7 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 use harness::electors::{MS, SAFE_TTL};
 use harness::{CAP, wait_until};
 use taskrunner::election::{
-    Builder, Elector, Leadership, MemoryStore, RenewErrorPolicy, Shards, Strict, WorkResult,
+    Builder, Elector, ErrorKind, Leadership, MemoryStore, RenewErrorPolicy, Shards, Strict, WorkResult,
 };
 use taskrunner::runner::TaskRunner;
 
@@ -57,6 +57,13 @@ impl Program {
         Self { way, setting, group, store: MemoryStore::new(), url: url.to_owned(), job: Job::default() }
     }
 
+    /// Makes the job block in `interruptible`. The channel gets a message as each call begins.
+    pub(super) fn block_in_job(&mut self) -> Receiver<BlockedCall> {
+        let (began, calls) = unbounded();
+        self.job.blocked_calls = Some(began);
+        calls
+    }
+
     /// Waits until some instance does the job. One step would not show that, since it may be an ended term's last.
     #[track_caller]
     pub(super) fn wait_for_steps(&self) {
@@ -83,7 +90,8 @@ impl Program {
         let job = self.job.clone();
         let builder = match self.way {
             Way::Lead => builder.lead(move |leadership| job.run(&leadership)),
-            Way::Every => builder.every(Duration::from_secs(1), move |_| {
+            Way::Every => builder.every(Duration::from_secs(1), move |leadership| {
+                job.block_if_asked(&leadership)?;
                 job.step();
                 Ok(())
             }),
@@ -167,6 +175,13 @@ fn main_thread(way: Way, elector: &Elector, job: &Job) {
 #[derive(Clone, Default)]
 struct Job {
     steps: Arc<AtomicU64>,
+    blocked_calls: Option<Sender<BlockedCall>>,
+}
+
+pub(super) struct BlockedCall {
+    pub(super) term: Leadership,
+    /// Gets the kind of the error that `interruptible` has returned.
+    pub(super) outcome: Receiver<Option<ErrorKind>>,
 }
 
 impl Job {
@@ -174,7 +189,22 @@ impl Job {
         self.steps.fetch_add(1, Ordering::Relaxed);
     }
 
+    fn block_if_asked(&self, leadership: &Leadership) -> WorkResult {
+        let Some(calls) = &self.blocked_calls else { return Ok(()) };
+        let (wake, woken) = unbounded();
+        let (returned, outcome) = unbounded();
+        let call = || {
+            calls.send(BlockedCall { term: leadership.clone(), outcome }).ok();
+            woken.recv_timeout(2 * CAP).ok();
+            Err("interrupted")
+        };
+        let result = leadership.interruptible(call, || _ = wake.send(()));
+        returned.send(result.as_ref().err().map(|error| error.kind())).ok();
+        Ok(result??)
+    }
+
     fn run(&self, leadership: &Leadership) -> WorkResult {
+        self.block_if_asked(leadership)?;
         loop {
             leadership.alive();
             leadership.sleep(STEP)?;
@@ -211,6 +241,10 @@ impl Callbacks {
         let job = self.job.clone();
         match self.way {
             Way::Spawn => leadership.spawn(move |leadership| job.run(&leadership)),
+            // The chores never block, so that takes a job beside them.
+            Way::Runner if job.blocked_calls.is_some() => {
+                leadership.spawn(move |leadership| job.run(&leadership))
+            }
             Way::Callbacks => self.threads.0.send(job.on_a_thread(leadership)).expect("it has both ends"),
             _ => {}
         }
