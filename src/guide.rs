@@ -12,7 +12,7 @@ macro_rules! pages {
 }
 
 pages! {
-    callbacks command_line command_reference crontab dashboard design dispatching early_builds election
+    blocking callbacks command_line command_reference crontab dashboard design dispatching early_builds election
     election_reference every failover fenced_writes from_go glossary guarantees inspecting keys library
     lifecycle monitoring options performance periodic problems production rate_limits redis replacing_your_lock
     schedule_reference schedulers shards strict tasks testing unique upgrading workers workflows

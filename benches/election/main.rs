@@ -8,6 +8,7 @@
 
 mod at_rest;
 mod attempt;
+mod blocking;
 mod candidate;
 mod elector;
 mod etcd;
@@ -25,9 +26,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 type Measure = fn(quick: bool);
 
-const PARTS: [(&str, Measure); 7] = [
+const PARTS: [(&str, Measure); 8] = [
     ("is_leader", is_leader::measure),
     ("handover", leader_change::measure_handovers),
+    ("blocking", blocking::measure),
     ("takeover", leader_change::measure_takeovers),
     ("at_rest", at_rest::measure),
     ("attempt", attempt::measure),

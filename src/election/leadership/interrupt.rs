@@ -23,6 +23,8 @@ impl Leadership {
     /// - If `interrupt` panics, that is logged, and it is repeated at least once a second. A panic of `call` reaches the caller.
     /// - Each use starts a thread. If you make thousands of calls a second, wrap their whole loop. Uses can be nested.
     ///
+    /// [Jobs that block](crate::guide::blocking) has complete programs.
+    ///
     /// # Errors
     ///
     /// - [`NotLeading`](crate::election::ErrorKind::NotLeading) if the term has already ended, so that `call` does not run,

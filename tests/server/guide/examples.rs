@@ -8,12 +8,15 @@ pub(crate) mod programs {
     pub(super) mod callbacks;
     pub(super) mod cancellation;
     pub(super) mod channels;
+    pub(crate) mod consumer;
+    pub(crate) mod echo;
     pub(super) mod election;
     pub(super) mod events;
     pub(super) mod fenced_writes;
     pub(super) mod hooks;
     pub(super) mod inspecting;
     pub(super) mod periodic;
+    pub(super) mod probe;
     pub(super) mod queues;
     pub(super) mod retries;
     pub(super) mod select;
@@ -27,7 +30,7 @@ use std::env;
 use std::error::Error;
 use std::fs;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::UNIX_EPOCH;
 
@@ -43,7 +46,13 @@ const TEST: &str = "guide::examples::each_program_appears_verbatim_in_the_readme
 
 /// Starts a program in a process of its own.
 pub(crate) fn start(name: &str, url: &str) -> Process {
-    Process::capture(test_command(TEST).env("REDIS_URL", url).env(VARIABLE, name).stdin(Stdio::null()))
+    Process::capture(&mut command_of(name, url))
+}
+
+pub(super) fn command_of(name: &str, url: &str) -> Command {
+    let mut command = test_command(TEST);
+    command.env("REDIS_URL", url).env(VARIABLE, name).stdin(Stdio::null());
+    command
 }
 
 /// Waits for a program to end successfully, and returns what it has printed.
@@ -69,6 +78,8 @@ fn run_program(name: &str) -> Result<(), Box<dyn Error>> {
         "bulk" => programs::bulk::main(),
         "callbacks" => programs::callbacks::main(),
         "channels" => programs::channels::main(),
+        "consumer" => programs::consumer::main(),
+        "echo" => programs::echo::main(),
         "election" => programs::election::main(),
         "events" => programs::events::main(),
         "fenced_writes" => programs::fenced_writes::main(),
@@ -76,6 +87,7 @@ fn run_program(name: &str) -> Result<(), Box<dyn Error>> {
         "inspecting" => programs::inspecting::main(),
         "cancellation" => programs::cancellation::main(),
         "periodic" => programs::periodic::main(),
+        "probe" => programs::probe::main(),
         "queues" => programs::queues::main(),
         "retries" => programs::retries::main(),
         "select" => programs::select::main(),

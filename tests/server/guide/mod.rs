@@ -1,4 +1,5 @@
 //! The guide's programs and commands.
 
+mod blocking;
 pub(crate) mod examples;
 mod repair;
