@@ -307,6 +307,7 @@ impl Builder {
     /// [`run`](Elector::run) are watched while they or their [spawned](Leadership::spawn) jobs run. Any other job is watched from
     /// its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
     /// has run for the grace period. Until that first call the option does nothing, which is logged once as a warning.
+    /// While a spawned job is silent for too long before that call, the log keeps saying so.
     ///
     /// A task runner's chores are not watched, since each of their calls has a timeout. A job that you run beside them is.
     ///

@@ -3,8 +3,8 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
+use super::heartbeat::HeartbeatLog;
 use crate::base::DeferredCalls;
-use crate::base::log::WarnOnce;
 use crate::election::model::Error;
 
 pub(crate) struct CommonState {
@@ -14,7 +14,7 @@ pub(crate) struct CommonState {
     /// a job that never starts is noticed, too.
     pub(crate) sends_heartbeats: AtomicBool,
     /// The warnings about the heartbeat that were logged.
-    pub(crate) heartbeat_warnings: WarnOnce,
+    pub(crate) heartbeat_warnings: HeartbeatLog,
     /// Why a job of an earlier term may still run. Nothing can tell us that it has ended, so this is never cleared.
     pub(crate) unstopped_job: OnceLock<Error>,
 }
@@ -24,7 +24,7 @@ impl Default for CommonState {
         Self {
             wakers: DeferredCalls::new("tr-wake"),
             sends_heartbeats: AtomicBool::new(false),
-            heartbeat_warnings: WarnOnce::new(),
+            heartbeat_warnings: HeartbeatLog::new(),
             unstopped_job: OnceLock::new(),
         }
     }

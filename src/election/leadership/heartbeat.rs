@@ -8,10 +8,12 @@
 //! cannot tell them apart. What we know of the threads therefore decides only what is logged.
 
 use std::cell::Cell;
+use std::sync::Mutex;
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use crate::base::Instant;
+use crate::base::log::WarnOnce;
+use crate::base::{Instant, locked};
 
 thread_local! {
     /// Whether this thread has ever called `alive()`, and so is known to belong to a job. [`Heartbeat::note_sleep`]
@@ -24,6 +26,8 @@ pub(crate) struct Heartbeat {
     is_watched: bool,
     /// How many jobs are running: the leader work, and those of `Leadership::spawn`.
     jobs: usize,
+    /// Since when `jobs` has been above zero.
+    jobs_since: Instant,
     /// Whether the last job has returned, and nothing has called `alive()` since. Silence is then no sign of a hang.
     is_done: bool,
     /// Set while the job has yet to start: silence counts only from this time. `Instant::NEVER` suspends the watch.
@@ -58,6 +62,7 @@ impl Heartbeat {
         Self {
             is_watched: false,
             jobs: 0,
+            jobs_since: now,
             is_done: false,
             starts_by: None,
             is_between_runs: false,
@@ -100,6 +105,14 @@ impl Heartbeat {
     /// Notes whether `every` is waiting for its next run. That only decides [`HeartbeatWarning::OnlyRunsWatched`].
     pub(crate) fn set_between_runs(&mut self, is_between_runs: bool) {
         self.is_between_runs = is_between_runs;
+    }
+
+    /// For how long spawned jobs have been silent without being watched. Zero if there are none.
+    pub(super) fn silence_of_unwatched_jobs(&self) -> Duration {
+        if self.is_watched || self.jobs == 0 {
+            return Duration::ZERO;
+        }
+        self.latest_sign().max(self.jobs_since).elapsed()
     }
 
     pub(super) fn unwatched_silence(&self) -> Duration {
@@ -174,6 +187,9 @@ impl Heartbeat {
 
     /// Counts a job. If all earlier ones had returned, silence counts from now.
     pub(super) fn job_began(&mut self) {
+        if self.jobs == 0 {
+            self.jobs_since = Instant::now();
+        }
         self.jobs += 1;
         if self.is_done {
             self.is_done = false;
@@ -226,11 +242,13 @@ impl Heartbeat {
     }
 }
 
-/// A use of the heartbeat that is probably not what the user meant. An instance logs each kind once.
+/// A use of the heartbeat that is probably not what the user meant. An instance logs each kind once, except `UnwatchedJob`.
 #[derive(Clone, Copy)]
 pub(crate) enum HeartbeatWarning {
     /// No job has ever called `alive()`.
     NeverCalled,
+    /// A spawned job that has never called `alive()` has been silent for this long. It may hang, or have long steps.
+    UnwatchedJob(Duration),
     /// The first call of `alive()` came after this long. Later terms are watched from their start.
     SlowStart(Duration),
     /// See [`Heartbeat::is_covered_by_sleep`].
@@ -240,21 +258,15 @@ pub(crate) enum HeartbeatWarning {
 }
 
 impl HeartbeatWarning {
-    /// The key under which this kind of warning is remembered as logged.
-    pub(super) fn name(self) -> &'static str {
-        match self {
-            Self::NeverCalled => "never called",
-            Self::SlowStart(_) => "slow start",
-            Self::CoveredBySleep => "covered by sleep",
-            Self::OnlyRunsWatched => "only runs watched",
-        }
-    }
-
     pub(crate) fn message(self, max_silence: Duration) -> String {
         match self {
             Self::NeverCalled => format!(
                 "heartbeat does nothing yet, because no job has called alive(); call it at least every {max_silence:?}, \
                  so that a job that hangs is taken over"
+            ),
+            Self::UnwatchedJob(silence) => format!(
+                "a spawned job has been silent for {silence:.1?} and may hang, but no other instance takes over, because \
+                 heartbeat watches it only once it has called alive(); call that as the job starts, and at least every {max_silence:?}"
             ),
             Self::SlowStart(silence) => format!(
                 "the job took {silence:.1?} to first call alive(), so this instance's later terms will fail: they are \
@@ -270,5 +282,44 @@ impl HeartbeatWarning {
                     .to_owned()
             }
         }
+    }
+}
+
+/// The warnings that an instance has logged, over all its terms and shards.
+pub(crate) struct HeartbeatLog {
+    kinds: WarnOnce,
+    /// When [`HeartbeatWarning::UnwatchedJob`] may be repeated.
+    repeat_at: Mutex<Option<Instant>>,
+}
+
+impl HeartbeatLog {
+    const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
+    const LONGEST_PAUSE: Duration = Duration::from_secs(60);
+
+    pub(super) fn new() -> Self {
+        Self { kinds: WarnOnce::new(), repeat_at: Mutex::new(None) }
+    }
+
+    /// Returns whether to log this warning now, and then counts it as logged.
+    pub(super) fn claim(&self, warning: HeartbeatWarning) -> bool {
+        let kind = match warning {
+            HeartbeatWarning::UnwatchedJob(silence) => return self.claim_repeat(silence),
+            HeartbeatWarning::NeverCalled => "never called",
+            HeartbeatWarning::SlowStart(_) => "slow start",
+            HeartbeatWarning::CoveredBySleep => "covered by sleep",
+            HeartbeatWarning::OnlyRunsWatched => "only runs watched",
+        };
+        self.kinds.is_first(kind)
+    }
+
+    /// The next warning is due when the silence has doubled.
+    fn claim_repeat(&self, silence: Duration) -> bool {
+        let now = Instant::now();
+        let mut repeat_at = locked(&self.repeat_at);
+        let is_due = repeat_at.is_none_or(|at| at <= now);
+        if is_due {
+            *repeat_at = Some(now + silence.clamp(Self::SHORTEST_PAUSE, Self::LONGEST_PAUSE));
+        }
+        is_due
     }
 }

@@ -25,6 +25,7 @@ impl Leadership {
     /// - An error after the end of the term is still reported.
     /// - If it returns `Ok(())`, the instance goes on leading.
     /// - All jobs of a term share one [`heartbeat`](crate::election::Builder::heartbeat), until the last has returned.
+    ///   Without leader work, it takes effect only with the first call of [`alive`](Self::alive), so begin the job with that.
     ///
     /// Does nothing if the term has ended, or the elector is stopping.
     ///
@@ -36,6 +37,7 @@ impl Leadership {
     ///
     /// fn send_invoices(leadership: Leadership) -> WorkResult {
     ///     loop {
+    ///         leadership.alive();
     ///         println!("sending the invoices that are due");
     ///         leadership.sleep(Duration::from_secs(2))?;
     ///     }

@@ -715,7 +715,7 @@ impl SharedState {
     }
 
     /// Looks for a use of the heartbeat that would hide a hang or fail later terms, and returns the warning to log. Marks
-    /// that warning as logged, so each kind is returned once. `max_silence` is the user's `heartbeat` option.
+    /// that warning as logged. `max_silence` is the user's `heartbeat` option.
     pub(crate) fn take_heartbeat_warning(
         &self,
         max_silence: Duration,
@@ -725,6 +725,7 @@ impl SharedState {
         let state = self.lock();
         let term = state.term.as_ref()?;
         let time_to_first_alive = term.heartbeat.unwatched_silence();
+        let silence = term.heartbeat.silence_of_unwatched_jobs();
 
         // Early in a term, a job may not have reached its first `alive()` yet, or may only be preparing for `every`.
         let is_past_start = term.since.elapsed() >= max_silence;
@@ -739,6 +740,8 @@ impl SharedState {
             // The remaining warnings concern jobs that are watched only from their first `alive()`. Leader work is
             // watched without that call.
             return None;
+        } else if silence > max_silence {
+            HeartbeatWarning::UnwatchedJob(silence)
         } else if time_to_first_alive > max_silence {
             // Later terms are watched from their start, so a start this slow would fail them.
             HeartbeatWarning::SlowStart(time_to_first_alive)
@@ -747,8 +750,7 @@ impl SharedState {
         } else {
             return None;
         };
-        let is_first_of_its_kind = common.heartbeat_warnings.is_first(warning.name());
-        is_first_of_its_kind.then_some(warning)
+        common.heartbeat_warnings.claim(warning).then_some(warning)
     }
 }
 

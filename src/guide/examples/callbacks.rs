@@ -27,7 +27,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "invoices")
-        .heartbeat(Duration::from_secs(30)) // The job must call `alive` or `sleep` at least this often.
+        .heartbeat(Duration::from_secs(30)) // The job must call `alive` this often, except during `sleep`.
         .on_promote(|leadership| leadership.spawn(job))
         .on_demote(|demotion| println!("no longer leads: {}", demotion.reason))
         .on_error(|error| println!("election error: {error}"))

@@ -17,9 +17,10 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let elector = Elector::builder(&url, "invoices")
         .on_promote(|leadership| println!("{} leads, token {}", std::process::id(), leadership.token()))
         .on_demote(|demotion| println!("no longer leads: {}", demotion.reason))
-        .heartbeat(Duration::from_secs(30)) // The job must call `leadership.sleep` at least this often.
+        .heartbeat(Duration::from_secs(30)) // The job must call `alive` this often, except during `sleep`.
         .lead(move |leadership| {
             loop {
+                leadership.alive();
                 send_invoices()?; // After an error, a panic or a hang, another instance takes over.
                 leadership.sleep(Duration::from_secs(2))?; // Fails once this instance no longer leads.
             }

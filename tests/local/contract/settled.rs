@@ -7,6 +7,7 @@ mod panicking_clean_up;
 mod sleeping_thread;
 mod stuck_callback;
 mod stuck_notification;
+mod unwatched_job;
 mod warm_up;
 
 use super::*;
