@@ -184,6 +184,9 @@ impl Elector {
     /// All receivers of one elector share the channel, so each promotion is received once. Use
     /// [`events`](Self::events) for several listeners.
     ///
+    /// If the reader starts your job, let it own the elector, so that its panic ends the candidacy. Once you have received a
+    /// promotion, each later one that stays unread for 2 s is logged as a warning.
+    ///
     /// # Examples
     ///
     /// ```

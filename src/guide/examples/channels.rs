@@ -2,11 +2,12 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use std::{sync::mpsc, thread, time::Duration};
-use taskrunner::crossbeam_channel::select;
+use std::time::Duration;
+use taskrunner::crossbeam_channel::{Receiver, select, unbounded};
 use taskrunner::election::Elector;
 
-fn print_changes(elector: &Elector) {
+/// Owns the elector, so that a panic here ends the candidacy.
+fn print_changes(elector: Elector, stop: &Receiver<()>) -> Result<(), Box<dyn std::error::Error>> {
     let on_promote = elector.on_promote();
     let on_demote = elector.on_demote();
     let on_error = elector.on_error();
@@ -24,16 +25,18 @@ fn print_changes(elector: &Elector) {
                 Ok(error) => println!("election error: {error}"),
                 Err(_) => break,
             },
+            recv(stop) -> _ => elector.stop()?, // Disconnects the channels, which ends the loop.
         }
     }
     // `select!` may have seen a disconnect before the last demotion.
     if on_demote.recv().is_ok() {
         println!("I am no longer the leader");
     }
+    Ok(())
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (signal, signals) = mpsc::channel();
+    let (signal, signals) = unbounded();
     ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "my-app-coordinator")
@@ -41,9 +44,5 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
         .wait(Duration::from_secs(6))
         .jitter(Duration::from_millis(5))
         .start()?;
-    thread::scope(|scope| {
-        scope.spawn(|| print_changes(&elector));
-        signals.recv()?;
-        Ok(elector.stop()?) // Disconnects the channels, which ends that thread.
-    })
+    print_changes(elector, &signals)
 }

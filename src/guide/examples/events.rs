@@ -2,7 +2,8 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use std::{sync::mpsc, thread, time::Duration};
+use std::{thread, time::Duration};
+use taskrunner::crossbeam_channel::{Receiver, select, unbounded};
 use taskrunner::election::{Elector, Event, ReleaseGuard};
 
 /// Stands for something that you start and stop, such as a consumer or a server.
@@ -24,9 +25,15 @@ impl Drop for Job {
     }
 }
 
-fn watch(elector: &Elector) {
+/// Owns the elector, so that a panic here ends the candidacy.
+fn watch(elector: Elector, stop: &Receiver<()>) -> Result<(), Box<dyn std::error::Error>> {
+    let events = elector.events();
     let mut job = None;
-    for event in elector.events() {
+    loop {
+        let event = select! {
+            recv(events) -> event => event?,
+            recv(stop) -> _ => break,
+        };
         match event {
             // There is no guard, and so no job, if the term has already ended.
             Event::Promoted(leadership) => job = leadership.hold_release().ok().map(Job::start),
@@ -35,17 +42,15 @@ fn watch(elector: &Elector) {
             _ => {}
         }
     }
+    drop(job); // First, because `stop()` waits for its guard.
+    Ok(elector.stop()?)
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
-    let (signal, signals) = mpsc::channel();
+    let (signal, signals) = unbounded();
     ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "invoices").start()?;
-    thread::scope(|scope| {
-        scope.spawn(|| watch(&elector));
-        signals.recv()?;
-        Ok(elector.stop()?) // Disconnects the channel, which ends that thread.
-    })
+    watch(elector, &signals)
 }

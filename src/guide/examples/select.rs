@@ -2,8 +2,8 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use std::{sync::mpsc, thread, time::Duration};
-use taskrunner::crossbeam_channel::{RecvError, select};
+use std::{thread, time::Duration};
+use taskrunner::crossbeam_channel::{Receiver, select, unbounded};
 use taskrunner::election::{Elector, Leadership, WorkResult};
 
 fn send_invoices(leadership: &Leadership) -> WorkResult {
@@ -22,29 +22,26 @@ fn job(leadership: Leadership) -> WorkResult {
     result
 }
 
-fn watch(elector: &Elector) -> Result<(), RecvError> {
+/// Owns the elector, so that a panic here ends the candidacy.
+fn watch(elector: Elector, stop: &Receiver<()>) -> Result<(), Box<dyn std::error::Error>> {
     let promotions = elector.on_promote();
     let demotions = elector.on_demote();
     let errors = elector.on_error();
     loop {
-        // Each `?` ends the loop when the elector stops.
         select! {
             recv(promotions) -> leadership => leadership?.spawn(job),
             recv(demotions) -> demotion => println!("no longer leads: {}", demotion?.reason),
             recv(errors) -> error => println!("election error: {}", error?),
+            recv(stop) -> _ => return Ok(elector.stop()?),
         }
     }
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     env_logger::init_from_env(env_logger::Env::default().default_filter_or("warn"));
-    let (signal, signals) = mpsc::channel();
+    let (signal, signals) = unbounded();
     ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "invoices").heartbeat(Duration::from_secs(30)).start()?;
-    thread::scope(|scope| {
-        scope.spawn(|| watch(&elector));
-        signals.recv()?;
-        Ok(elector.stop()?)
-    })
+    watch(elector, &signals)
 }

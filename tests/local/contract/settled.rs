@@ -2,6 +2,7 @@
 //! `tests/server/settled` has the cases that need a server.
 
 mod advanced_clock;
+mod dead_reader;
 mod late_reader;
 mod panicking_clean_up;
 mod sleeping_thread;

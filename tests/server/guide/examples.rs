@@ -29,12 +29,15 @@ pub(crate) mod programs {
 use std::env;
 use std::error::Error;
 use std::fs;
+use std::net::Shutdown;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::UNIX_EPOCH;
 
-use harness::electors::{expect_listeners, key_of};
+use harness::electors::{expect_listeners, holder, key_of, leads, long_lease};
 use harness::{CAP, Process, Proxy, Server, eventually, test_command, wait_until};
 use rustix::process::Signal;
 use taskrunner::runner::Client;
@@ -210,6 +213,27 @@ fn the_channels_program_prints_each_change_once_through_a_handover_and_a_stop() 
     assert_eq!(stop_and_count(leader), [1, 1]);
     successor.prints(PROMOTED);
     assert_eq!(stop_and_count(successor), [1, 1]);
+}
+
+#[test]
+fn a_program_whose_reader_panics_releases_the_lease_and_exits() {
+    let server = Server::start();
+    for (name, group) in [("select", "invoices"), ("events", "invoices"), ("channels", "my-app-coordinator")]
+    {
+        let leader = long_lease(&server.url(), group).start().expect("valid options");
+        leads(&leader);
+        let (output, _peer) = UnixStream::pair().expect("two sockets");
+        let stdout = OwnedFd::from(output.try_clone().expect("a descriptor"));
+        let mut program =
+            Process::spawn(command_of(name, &server.url()).stdout(stdout).stderr(Stdio::null()));
+        expect_listeners(&mut server.admin(), &key_of(group), 2);
+
+        // The reader's next `println!` panics.
+        output.shutdown(Shutdown::Write).expect("it is connected");
+        leader.stop().expect("a clean stop");
+        assert!(!program.wait().success(), "{name}");
+        assert_eq!(holder(&mut server.admin(), &key_of(group)), None, "{name}");
+    }
 }
 
 #[test]

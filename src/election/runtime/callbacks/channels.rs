@@ -5,16 +5,19 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
-use super::events::EventSenders;
-use crate::base::log;
+use super::events::{EventSenders, EventSink};
+use crate::base::{Instant, log};
 use crate::election::leadership::{Event, Leadership};
 use crate::election::model::{Demotion, Error};
 
 /// How many errors the third channel holds.
 const ERROR_CAPACITY: usize = 16;
+/// How long a promotion may stay unread without a warning.
+const UNREAD_LIMIT: Duration = Duration::from_secs(2);
 
 /// The user's ends of the three channels.
 pub(crate) struct EventReceivers {
@@ -36,7 +39,7 @@ impl EventReceivers {
 
 /// Creates the three channels, and returns the driver's ends and the user's ends. `group` is only for the log.
 pub(crate) fn elector_channels(group: &str) -> (EventSenders, EventReceivers) {
-    let mut channels = ElectorChannels {
+    let channels = ElectorChannels {
         demote: LatestEntries::new(1),
         promote: LatestEntries::new(1),
         error: LatestEntries::new(ERROR_CAPACITY),
@@ -44,6 +47,8 @@ pub(crate) fn elector_channels(group: &str) -> (EventSenders, EventReceivers) {
         wants_demotions: Arc::default(),
         was_promotion_received: false,
         has_warned: false,
+        has_read_promotions: false,
+        read_by: Instant::NEVER,
     };
     let receivers = EventReceivers {
         promote: channels.promote.receiver.clone(),
@@ -51,7 +56,7 @@ pub(crate) fn elector_channels(group: &str) -> (EventSenders, EventReceivers) {
         error: channels.error.receiver.clone(),
         wants_demotions: Arc::clone(&channels.wants_demotions),
     };
-    (EventSenders::forwarding(move |event| channels.send(event)), receivers)
+    (EventSenders::new(channels), receivers)
 }
 
 /// The driver's ends of the three channels.
@@ -65,9 +70,13 @@ struct ElectorChannels {
     /// Whether the user received the promotion of the last term that has ended.
     was_promotion_received: bool,
     has_warned: bool,
+    /// Whether the user received the promotion of any term that has ended.
+    has_read_promotions: bool,
+    /// When to warn if the present promotion is still unread.
+    read_by: Instant,
 }
 
-impl ElectorChannels {
+impl EventSink for ElectorChannels {
     /// Sends an event on its channel. A promotion outdates an unread demotion, and vice versa.
     fn send(&mut self, event: &Event) {
         match event {
@@ -76,10 +85,15 @@ impl ElectorChannels {
                     self.warn_of_missed_demotion(&missed);
                 }
                 self.promote.push(leadership.clone());
+                if self.has_read_promotions {
+                    self.read_by = leadership.since() + UNREAD_LIMIT;
+                }
             }
             Event::Demoted(demotion) => {
                 let unread_promotion = self.promote.take_unread();
                 self.was_promotion_received = unread_promotion.is_none();
+                self.has_read_promotions |= self.was_promotion_received;
+                self.read_by = Instant::NEVER;
                 self.demote.push(demotion.clone());
             }
             Event::Error(error) => self.error.push(error.clone()),
@@ -87,6 +101,25 @@ impl ElectorChannels {
         }
     }
 
+    fn check_at(&self) -> Instant {
+        self.read_by
+    }
+
+    /// The reader may have died, or the program may have stopped caring. So the term goes on.
+    fn check_reader(&mut self) {
+        self.read_by = Instant::NEVER;
+        if !self.promote.receiver.is_empty() {
+            log::warn!(
+                "group {:?}: this instance leads, but its promotion is still unread in on_promote() after {UNREAD_LIMIT:?}; \
+                 if that channel's reader has died or hangs, nobody may be doing the job; \
+                 let the reader own the elector, so that its end hands over",
+                self.group
+            );
+        }
+    }
+}
+
+impl ElectorChannels {
     /// Warns once if the program may have started a job on a promotion, and needed this demotion to stop it.
     fn warn_of_missed_demotion(&mut self, missed: &Demotion) {
         let may_need_it = self.was_promotion_received && self.wants_demotions.load(Ordering::Relaxed);

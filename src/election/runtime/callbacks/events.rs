@@ -6,6 +6,7 @@
 
 use crossbeam_channel::Sender;
 
+use crate::base::Instant;
 use crate::election::leadership::Event;
 use crate::election::model::Leader;
 
@@ -27,13 +28,32 @@ pub(crate) const SUBSCRIPTION_CAPACITY: usize = EVENTS + RESERVED;
 /// With this many subscriptions, and whenever their number has doubled, the dropped ones are removed.
 const FIRST_CLEANUP: usize = 16;
 
+/// Gets every event of one election. It runs on the driver's thread, so it must not block.
+pub(super) trait EventSink: Send {
+    fn send(&mut self, event: &Event);
+
+    /// When [`check_reader`](Self::check_reader) is due.
+    fn check_at(&self) -> Instant {
+        Instant::NEVER
+    }
+
+    /// Warns if the program seems to have stopped reading.
+    fn check_reader(&mut self) {}
+}
+
+impl<F: FnMut(&Event) + Send> EventSink for F {
+    fn send(&mut self, event: &Event) {
+        self(event);
+    }
+}
+
 /// The senders of all channels of one election.
 pub(crate) struct EventSenders {
     subscriptions: Vec<EventQueue>,
     /// How many subscriptions cause the next removal of dropped ones.
     cleanup_at: usize,
     /// Feeds an elector's three channels, or the shards' coordinator.
-    forward: Box<dyn FnMut(&Event) + Send>,
+    forward: Box<dyn EventSink>,
     /// The last `Promoted` or `Demoted`.
     last_change: Option<Event>,
     leader: Option<Leader>,
@@ -43,6 +63,10 @@ impl EventSenders {
     /// Creates senders that pass each event to `forward`, and have no subscription yet. `forward` runs on the driver's
     /// thread, so it must not block.
     pub(crate) fn forwarding(forward: impl FnMut(&Event) + Send + 'static) -> Self {
+        Self::new(forward)
+    }
+
+    pub(super) fn new(forward: impl EventSink + 'static) -> Self {
         Self {
             subscriptions: Vec::new(),
             cleanup_at: FIRST_CLEANUP,
@@ -82,7 +106,7 @@ impl EventSenders {
     pub(crate) fn send(&mut self, event: &Event) {
         // Subscriptions that are behind get the state from before this event first.
         self.catch_up();
-        (self.forward)(event);
+        self.forward.send(event);
 
         // New and lagging subscriptions need the present state.
         match event {
@@ -93,6 +117,18 @@ impl EventSenders {
 
         for subscription in &mut self.subscriptions {
             subscription.offer(event);
+        }
+    }
+
+    /// When [`check_reader`](Self::check_reader) is due.
+    pub(crate) fn check_at(&self) -> Instant {
+        self.forward.check_at()
+    }
+
+    /// Warns if a promotion has been left unread for too long.
+    pub(crate) fn check_reader(&mut self, now: Instant) {
+        if self.check_at() <= now {
+            self.forward.check_reader();
         }
     }
 
@@ -189,7 +225,6 @@ mod tests {
     use crossbeam_channel::{Receiver, bounded};
 
     use super::*;
-    use crate::base::Instant;
     use crate::election::model::{Demotion, Reason};
 
     fn demoted(token: u64) -> Event {

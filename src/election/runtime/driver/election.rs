@@ -190,6 +190,7 @@ impl Election {
             self.answer_release_waiters(&Ok(()));
         }
         self.report_activity(now.at);
+        self.events.check_reader(now.at);
     }
 
     /// Lets `wait_for_leadership` wait again, unless the machine still knows of an *obstacle*: an error that a person
@@ -375,9 +376,9 @@ impl Election {
         }
     }
 
-    /// When the machine needs its next tick.
+    /// When this election needs its next tick.
     pub(super) fn wake_at(&self) -> Instant {
-        self.machine.wake_at()
+        self.machine.wake_at().min(self.events.check_at())
     }
 
     /// Whether the user's code relies on the lease: this instance leads, or is cleaning up.
