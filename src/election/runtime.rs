@@ -69,7 +69,7 @@ use work::{LeaderWork, WorkFunction};
 use super::leadership::CommonState;
 use super::model::{Error, Group, InstanceId, Timing};
 use super::store::{Backend, LeaseStore};
-use crate::base::locked;
+use crate::base::{Instant, locked};
 
 /// The settings, queues and driver that all elections of one instance share.
 pub(crate) struct Runtime {
@@ -111,6 +111,7 @@ impl Runtime {
         settings.log_replaced_functions();
         let timing = settings.options.check()?;
         let group = settings.checked_group()?;
+        let wants_job = settings.is_candidate && (work.is_some() || settings.callbacks.on_promote.is_some());
         let Settings { store, identity, callbacks, report_callbacks, ignores_late_work, .. } = settings;
         let id = identity.new_id()?;
         // The builder has kept any error from creating the store until now.
@@ -148,6 +149,7 @@ impl Runtime {
         let mut stopper = Stopper::new(Arc::clone(&runtime), threads, dns_lookups);
         runtime.spawn_callback_thread(&mut stopper, callbacks, reports_open.clone())?;
         runtime.spawn_report_thread(&mut stopper, report_callbacks)?;
+        stopper.started_with_job = wants_job.then(Instant::now);
         Ok(Started { runtime, stopper, store, reports_open })
     }
 

@@ -3,10 +3,10 @@
 use std::thread;
 use std::time::Duration;
 
-use harness::electors::steady;
+use harness::electors::{follows, leads, steady};
 use harness::warnings::{Logged, warnings};
 use harness::{in_own_process, wait_until};
-use taskrunner::election::{Credentials, Elector, MemoryStore, RedisStore};
+use taskrunner::election::{Credentials, Elector, MemoryStore, RedisStore, Shards};
 use taskrunner::runner::{Builder, Context, Schedule, Task, TaskResult, TaskRunner, TestClient};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -216,5 +216,44 @@ fn options_that_a_stored_schedule_loses_are_logged_once() {
             set(Task::new("undeclared").unique_by(HOUR, |()| String::new()).unique(HOUR));
         }
         expect_warnings(logged, &["set_schedule() ignores queue() and unique(),", "unique() replaces"]);
+    });
+}
+
+#[test]
+fn a_job_whose_handle_is_dropped_at_once_gets_one_warning() {
+    in_own_process(|| {
+        let logged = warnings();
+        let programs: [fn(&MemoryStore); 3] = [
+            |store| drop(steady(store).lead(|_| Ok(())).start()),
+            |store| drop(steady(store).on_promote(drop).start()),
+            |store| drop(Shards::builder(store, "feeds", ["a", "b"]).lead(|_, _| Ok(())).start()),
+        ];
+        for program in programs {
+            // On a busy machine, the instance can win before it is dropped.
+            wait_until(|| {
+                program(&MemoryStore::new());
+                !logged.with("").is_empty()
+            });
+            expect_warnings(logged, &["`let _ =` drops it"]);
+        }
+    });
+}
+
+#[test]
+fn a_short_lived_instance_that_has_led_followed_or_was_stopped_gets_no_warning() {
+    in_own_process(|| {
+        let logged = warnings();
+        let store = MemoryStore::new();
+        let start = || steady(&store).lead(|_| Ok(())).start().expect("valid options");
+        let leader = start();
+        leads(&leader);
+        follows(&start());
+        drop(leader);
+        start().stop().expect("a clean stop");
+
+        // Without a shard, it has no election that could show its use.
+        let shards = Shards::builder(&store, "feeds", [""; 0]).lead(|_, _| Ok(()));
+        shards.start().expect("valid options").wait_until_ready(Duration::ZERO).ok();
+        expect_warnings(logged, &[]);
     });
 }

@@ -14,7 +14,7 @@ use super::callbacks::late::HAS_WAITED_FOR_RELEASE;
 use super::callbacks::rules::CallbackWait;
 use super::driver::PING_LIMIT;
 use super::thread::{Thread, ThreadRole};
-use crate::base::{Instant, locked, log};
+use crate::base::{Instant, defer_on_this_thread, locked, log};
 use crate::election::leadership::LeaseUse;
 use crate::election::model::{Error, ErrorKind};
 use crate::redis::Lookups;
@@ -23,6 +23,8 @@ use crate::redis::Lookups;
 pub(crate) const SLACK: Duration = Duration::from_millis(500);
 /// How long a thread that has nothing left to do may take to end.
 const THREAD_END_LIMIT: Duration = Duration::from_millis(100);
+/// A handle that is dropped this soon after its start was probably never kept.
+const EARLY_DROP: Duration = Duration::from_millis(100);
 
 /// Owns the threads of a runtime. Dropping it stops them.
 pub(crate) struct Stopper {
@@ -33,6 +35,10 @@ pub(crate) struct Stopper {
     pub(crate) lookups: Vec<Lookups>,
     /// Tells the shards' coordinator to stop, and by when.
     pub(crate) on_stop: Option<Box<dyn Fn(Instant) + Send + Sync>>,
+    /// When the instance started, if it did so as a candidate with leader work or an `on_promote`.
+    pub(super) started_with_job: Option<Instant>,
+    /// Whether the program has shown that it keeps its handle.
+    is_kept: AtomicBool,
     is_stopping: AtomicBool,
     /// Whether `stop()` has returned its outcome to a caller.
     is_outcome_reported: AtomicBool,
@@ -47,6 +53,8 @@ impl Stopper {
             threads: Mutex::new(threads),
             lookups: vec![lookups],
             on_stop: None,
+            started_with_job: None,
+            is_kept: AtomicBool::new(false),
             is_stopping: AtomicBool::new(false),
             is_outcome_reported: AtomicBool::new(false),
             has_timed_out: AtomicBool::new(false),
@@ -64,6 +72,11 @@ impl Stopper {
         let ended = thread.joinable.ended().clone();
         locked(&self.threads).push(thread);
         Ok(ended)
+    }
+
+    /// Rules out the warning about an early drop, for an instance that may have no election to show that it was used.
+    pub(crate) fn note_kept(&self) {
+        self.is_kept.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn is_stopping(&self) -> bool {
@@ -218,6 +231,28 @@ impl Stopper {
         error
     }
 
+    /// Warns if an instance with a job is dropped right after its start, before the store has answered it.
+    fn warn_if_never_kept(&self) {
+        let is_early = self.started_with_job.is_some_and(|at| at.elapsed() < EARLY_DROP);
+        if !is_early || self.is_stopping() || self.is_kept.load(Ordering::Relaxed) {
+            return;
+        }
+
+        let has_contended = self.runtime.elections().values().any(|election| {
+            let status = election.shared.status();
+            status.leader.is_some() || status.counters.promotions > 0 || status.counters.errors > 0
+        });
+        if !has_contended {
+            // The stop that follows flushes the log.
+            let _defers = defer_on_this_thread();
+            log::warn!(
+                "group {:?}: this instance was dropped right after start(), which stops it, so it will not do its job; \
+                 keep it in a named variable, since `let _ =` drops it at once",
+                self.runtime.group.name()
+            );
+        }
+    }
+
     /// Fails all present terms, because a panic is dropping the elector or the shards. After a normal release, an
     /// instance that panics and restarts would look healthy to the others.
     fn fail_terms_after_panic(&self) {
@@ -234,8 +269,12 @@ impl Drop for Stopper {
     /// Stops, and logs an error that no caller has seen.
     fn drop(&mut self) {
         // The child of a fork has no driver to report a failure to.
-        if std::thread::panicking() && self.runtime.owner.check_process().is_ok() {
-            self.fail_terms_after_panic();
+        if self.runtime.owner.check_process().is_ok() {
+            if std::thread::panicking() {
+                self.fail_terms_after_panic();
+            } else {
+                self.warn_if_never_kept();
+            }
         }
 
         // Read first, because the `stop()` below sets the flag.

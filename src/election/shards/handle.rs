@@ -134,6 +134,7 @@ impl Shards {
     /// - [`Timeout`](ErrorKind::Timeout) after the timeout. If an error occurred meanwhile, it is the source.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
     pub fn wait_until_ready(&self, timeout: impl Into<Option<Duration>>) -> Result<(), Error> {
+        self.stopper.note_kept();
         let called_at = Instant::now();
         let (done, answer) = bounded(1);
         let timeout = timeout.into().unwrap_or(Duration::MAX);
