@@ -237,6 +237,9 @@ impl Builder {
     /// - With a [`heartbeat`](Self::heartbeat), `start` and then the running service must call [`Leadership::alive`] in
     ///   time. The return of `start` counts as one such call.
     ///
+    /// **A child process survives if this process is killed**, and then runs beside the next leader's. Run such a service with
+    /// [`taskrunner run`](crate::guide::command_line#run-a-service-on-one-machine), which stops it even then.
+    ///
     /// A builder takes only one of `service`, [`lead`](Self::lead) and [`every`](Self::every). Otherwise [`start`](Self::start) returns an error.
     ///
     /// The compiler infers `StartKind` and `StopKind`. They only let the two functions have these various return types.
