@@ -1,6 +1,7 @@
 //! The end of a term, and its reasons.
 
 use std::fmt;
+use std::time::Duration;
 
 use crate::base::Instant;
 
@@ -18,6 +19,29 @@ pub struct Demotion {
     /// When the leader work must have ended, because another instance can lead soon after that. If the lease was
     /// [lost](Reason::Lost), one can lead already.
     pub deadline: Instant,
+}
+
+impl Demotion {
+    /// A demotion for the unit test of an `on_demote` hook. Its term has ended just now, and its `deadline` is 5 s away.
+    /// Assign to the fields for other times.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{Demotion, Reason};
+    ///
+    /// fn needs_alert(demotion: &Demotion) -> bool {
+    ///     demotion.reason != Reason::Stopped
+    /// }
+    ///
+    /// assert!(needs_alert(&Demotion::for_test(7, Reason::Expired)));
+    /// assert!(!needs_alert(&Demotion::for_test(7, Reason::Stopped)));
+    /// ```
+    #[must_use]
+    pub fn for_test(token: u64, reason: Reason) -> Self {
+        let at = Instant::now();
+        Self { token, reason, at, deadline: at + Duration::from_secs(5) }
+    }
 }
 
 /// Why a term ended.
