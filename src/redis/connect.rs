@@ -84,6 +84,8 @@ pub(super) struct Shared {
 pub(super) struct Connected {
     pub(super) stream: Stream,
     pub(super) address: Address,
+    /// How long its login took, which is usually one round trip.
+    round_trip: Duration,
     /// When to check that the host name still points to this server. Never if there is no name.
     pub(super) check_name_at: Instant,
     /// Whether it was logged that the name's new address does not work.
@@ -295,6 +297,7 @@ impl Connector {
     ) -> Result<Connected, CallError> {
         let server = Server { address: address.clone(), credentials, ..self.endpoint.server.clone() };
         self.open(address, server.tls, deadline, |stream, deadline| {
+            let began = Instant::now();
             let mut stream = self.handshake(&server, stream, deadline).log_in()?;
             stream.accept_replies_up_to(self.usage.longest_reply);
             let check_name_at =
@@ -302,6 +305,7 @@ impl Connector {
             Ok(Connected {
                 stream,
                 address: address.clone(),
+                round_trip: began.elapsed(),
                 check_name_at,
                 has_warned_of_name: false,
                 credentials: server.credentials.clone(),

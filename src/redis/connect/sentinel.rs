@@ -55,8 +55,9 @@ impl Connector {
                 SearchStep::AwaitFirstVote => wait.for_first_vote(search.asked_at())?,
                 SearchStep::AwaitOthers { until } => wait.until(until)?,
                 SearchStep::Connect { server, parts } => match self.connect_to(&server, parts, deadline) {
-                    Ok(new) => {
-                        search.connected(server, connected.insert(new).stream.closer(), Instant::now())
+                    Ok(mut new) => {
+                        search.connected(server, new.stream.closer(), new.round_trip, Instant::now());
+                        connected = Some(new);
                     }
                     Err(error) => {
                         search.failed(server);

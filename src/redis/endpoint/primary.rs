@@ -30,8 +30,10 @@ enum Rule {
     VoteStands,
     /// It loses that vote after a few minutes.
     VoteLapses,
-    /// If we see a Sentinel move to another server, the unreachable ones that agreed with it move along.
-    VoteFollows,
+    /// Meanwhile, that vote follows a Sentinel that agreed with it and announces a failover.
+    VoteFollowsFailover,
+    /// It also follows if most Sentinels leave its server in any way, as when they are rebuilt.
+    VoteFollowsMajority,
     /// A new connection waits for all Sentinels, since at first only one knows of a failover.
     HearsAll,
     /// The first connection waits longer while its server lacks a majority, since no earlier votes protect it.

@@ -8,7 +8,7 @@ use std::{io, mem};
 use super::poller::Pollers;
 use super::primary::PrimaryChoice;
 use super::primary::search::{PrimarySearch, SearchStep};
-use super::primary::votes::{PollResult, PrimaryCandidate, Votes};
+use super::primary::votes::{PollResult, PrimaryCandidate, VOTE_LASTS, Votes};
 use super::server::{Address, Server};
 use crate::base::{Instant, PerProcess, locked, log};
 use crate::redis::deadline::{Deadline, Waker};
@@ -314,9 +314,13 @@ impl Sentinels {
             let verb = if names.len() == 1 { "names" } else { "name" };
             format!("{} {verb} {server} (epoch {epoch})", names.join(" and "))
         };
-        let candidates = self.answers().choice.votes().candidates();
-        let votes = Vec::from_iter(candidates.iter().map(describe)).join(", but ");
-        format!("the Sentinels disagree about the primary {:?}: {votes}", self.primary)
+        let votes = self.answers().choice.votes().clone();
+        let candidates = votes.candidates();
+        let mut text = Vec::from_iter(candidates.iter().map(describe)).join(", but ");
+        if candidates.iter().flat_map(|it| &it.sentinels).any(|number| votes.is_absent(*number)) {
+            text += &format!("; not all of these answer now, but a vote counts for {VOTE_LASTS:?}");
+        }
+        format!("the Sentinels disagree about the primary {:?}: {text}", self.primary)
     }
 }
 

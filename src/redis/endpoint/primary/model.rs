@@ -23,7 +23,7 @@ const PROMOTED: usize = 2;
 
 type Story = fn(&mut StdRng) -> Verdict;
 
-const SET_UPS: [(&str, Story); 12] = [
+const SET_UPS: [(&str, Story); 14] = [
     ("an outage beside a stale Sentinel", outage_beside_a_stale_sentinel),
     ("good Sentinels that restart", good_sentinels_restart),
     ("distant good Sentinels", distant_good_sentinels),
@@ -32,6 +32,8 @@ const SET_UPS: [(&str, Story); 12] = [
     ("a server that once failed becomes the best", an_old_failure_is_forgotten),
     ("one against one", one_against_one),
     ("rebuilt Sentinels", all_are_rebuilt),
+    ("most are rebuilt, and one is gone", most_are_rebuilt_and_one_is_gone),
+    ("the only good Sentinel restarts", the_only_good_sentinel_restarts),
     ("a dead server with the highest epoch", highest_epoch_is_dead),
     ("one Sentinel knows of a failover", one_knows_of_a_failover),
     ("only a minority is reachable", only_a_minority_is_reachable),
@@ -62,13 +64,14 @@ fn each_set_up_gets_its_server() {
 
 #[test]
 fn the_model_fails_without_any_one_rule() {
-    let cases: [(&[Rule], Story); 8] = [
+    let cases: [(&[Rule], Story); 9] = [
         (&[Rule::OutvotedIsBarred], random_faults),
         (&[Rule::FallsBack], random_faults),
         (&[Rule::FallbackEnds], one_against_one),
         (&[Rule::VoteStands], random_faults),
         (&[Rule::VoteLapses], random_faults),
-        (&[Rule::VoteFollows], only_a_minority_is_reachable),
+        (&[Rule::VoteFollowsFailover], only_a_minority_is_reachable),
+        (&[Rule::VoteFollowsMajority], most_are_rebuilt_and_one_is_gone),
         (&[Rule::HearsAll], one_knows_of_a_failover),
         (&[Rule::FirstWaitsLonger], distant_good_sentinels),
     ];
@@ -216,12 +219,19 @@ fn good_sentinels_stall_during_a_long_call(rng: &mut StdRng) -> Verdict {
 
 fn one_is_pointed_at_the_stale_server(rng: &mut StdRng) -> Verdict {
     let mut world = world_of(&[(REAL, 1); 3], rng);
+    let hides_epochs = rng.random();
+    each(&mut world, |sentinel| sentinel.hides_epoch = hides_epochs);
     settles_on(REAL, &mut world)?;
     for sentinel in &mut world.site.sentinels[1..] {
         sentinel.health = Dead;
     }
     world.run(1000)?;
-    world.site.sentinels[0].names = (STALE, 0);
+    // Without epochs, only its new connection shows that this is no failover.
+    if hides_epochs {
+        world.site.sentinels[0].restart((STALE, 0));
+    } else {
+        world.site.sentinels[0].names = (STALE, 0);
+    }
     all_use_within(SETTLES_IN, REAL, &mut world)
 }
 
@@ -255,6 +265,27 @@ fn all_are_rebuilt(rng: &mut StdRng) -> Verdict {
     settles_on(REAL, &mut world)
 }
 
+fn most_are_rebuilt_and_one_is_gone(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&vec![(STALE, 7); rng.random_range(3..=5)], rng);
+    settles_on(STALE, &mut world)?;
+    world.site.sentinels[0].health = if rng.random() { Stalled } else { Dead };
+    for sentinel in &mut world.site.sentinels[1..] {
+        sentinel.restart((REAL, 0));
+    }
+    settles_on(REAL, &mut world)
+}
+
+fn the_only_good_sentinel_restarts(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&[(REAL, 1); 3], rng);
+    settles_on(REAL, &mut world)?;
+    for sentinel in &mut world.site.sentinels[1..] {
+        sentinel.restart((STALE, 0));
+    }
+    world.run(1000)?;
+    world.site.sentinels[0].health = Dead;
+    all_use_within(SETTLES_IN, REAL, &mut world)
+}
+
 fn highest_epoch_is_dead(rng: &mut StdRng) -> Verdict {
     let mut world = world_of(&[(STALE, 7), (REAL, 0), (REAL, 0)][..rng.random_range(2..=3)], rng);
     world.site.servers[STALE] = if rng.random() { Stalled } else { Dead };
@@ -283,9 +314,10 @@ fn only_a_minority_is_reachable(rng: &mut StdRng) -> Verdict {
     for sentinel in &mut world.site.sentinels[1..] {
         sentinel.health = Stalled;
     }
-    settles_on(REAL, &mut world)?;
+    // The failover can come before their polls have timed out.
+    world.run(rng.random_range(0..40) * TICK)?;
     each(&mut world, |sentinel| sentinel.names = (PROMOTED, 2));
-    all_use_within(1500, PROMOTED, &mut world)
+    settles_on(PROMOTED, &mut world)
 }
 
 fn hidden_epochs(rng: &mut StdRng) -> Verdict {

@@ -1,6 +1,7 @@
 //! The steps by which a new connection finds its server: ask the Sentinels, wait for them, and connect.
 
 use std::mem;
+use std::time::Duration;
 
 use super::{OpenConnection, PrimaryChoice, Rule};
 use crate::base::Instant;
@@ -11,6 +12,9 @@ const LATE_PARTS: u32 = 4;
 
 /// If the first choice is in doubt, they also get this part of what is left after connecting. The rest is for the call.
 const DOUBT_PARTS: u32 = 2;
+
+/// That wait leaves time for this many round trips to the server, since one deadline can cover several calls.
+const RESERVED_ROUND_TRIPS: u32 = 10;
 
 /// One attempt to connect to the primary.
 #[derive(Debug)]
@@ -63,7 +67,7 @@ enum SearchStage<C> {
     Asking,
     FirstVote,
     OtherVotes { until: Instant },
-    Connected { server: Address, handle: C, at: Instant },
+    Connected { server: Address, handle: C, at: Instant, round_trip: Duration },
 }
 
 impl<C> PrimarySearch<C> {
@@ -86,8 +90,14 @@ impl<C> PrimarySearch<C> {
         &self.unanswered
     }
 
-    pub(in crate::redis) fn connected(&mut self, server: Address, handle: C, now: Instant) {
-        self.stage = SearchStage::Connected { server, handle, at: now };
+    pub(in crate::redis) fn connected(
+        &mut self,
+        server: Address,
+        handle: C,
+        round_trip: Duration,
+        now: Instant,
+    ) {
+        self.stage = SearchStage::Connected { server, handle, at: now, round_trip };
     }
 
     /// The Sentinels are then asked again, since they may have promoted another server meanwhile.
@@ -134,12 +144,14 @@ impl<C> PrimarySearch<C> {
                 }
                 self.try_next_server(choice)
             }
-            SearchStage::Connected { server, at, .. } => {
+            SearchStage::Connected { server, at, round_trip, .. } => {
                 // The votes may have changed while we connected.
                 if !choice.votes.permit(server, &self.failed) {
                     return self.try_next_server(choice);
                 }
-                let until = *at + end.saturating_duration_since(*at) / DOUBT_PARTS;
+                let left = end.saturating_duration_since(*at);
+                let spare = left.saturating_sub(*round_trip * RESERVED_ROUND_TRIPS);
+                let until = *at + spare.min(left / DOUBT_PARTS);
                 let is_in_doubt = self.is_first && choice.votes.is_in_doubt(server, self.asked_at);
                 if is_in_doubt && now < until && Rule::FirstWaitsLonger.applies() {
                     return SearchStep::AwaitOthers { until };
@@ -176,6 +188,31 @@ impl<C> PrimarySearch<C> {
             // Other failures are forgotten, since nobody would probe those servers.
             let failed = choice.votes.better_than(&server);
             choice.connections.push(OpenConnection { handle, server, failed });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::votes::{PollResult, Vote, Votes};
+    use super::*;
+
+    #[test]
+    fn the_first_wait_leaves_a_distant_server_its_time() {
+        let at = Instant::from_millis;
+        let server = Address::Tcp { host: "redis".to_owned(), port: 1 };
+        for (round_trip, expected) in [(1, Some(1250)), (100, Some(1000)), (150, None)] {
+            let mut choice = PrimaryChoice::new(Votes::new(3));
+            let vote = Vote { server: server.clone(), epoch: 0 };
+            choice.record(0, PollResult::Named { vote, is_same_connection: false }, at(0));
+            let mut search = PrimarySearch { is_first: true, ..PrimarySearch::new(at(0)) };
+            search.connected(server.clone(), (), Duration::from_millis(round_trip), at(500));
+
+            let waits_until = match search.next(&mut choice, at(500), at(2000)) {
+                SearchStep::AwaitOthers { until } => Some(until),
+                _ => None,
+            };
+            assert_eq!(waits_until, expected.map(at), "a round trip of {round_trip} ms");
         }
     }
 }

@@ -8,7 +8,7 @@ use crate::base::Instant;
 use crate::redis::endpoint::server::Address;
 
 /// How long a Sentinel's last answer counts. It outlasts a restart.
-const VOTE_LASTS: Duration = Duration::from_secs(180);
+pub(in crate::redis) const VOTE_LASTS: Duration = Duration::from_secs(180);
 
 /// For this long after a Sentinel has timed out, nobody waits for it if a majority answers.
 const REST: Duration = Duration::from_secs(10);
@@ -56,13 +56,27 @@ pub(in crate::redis) struct Votes {
 #[derive(Clone, Debug, Default)]
 struct Voter {
     vote: Option<Vote>,
+    /// When it last named a server. The vote lapses by this time.
     voted_at: Option<Instant>,
+    /// The same, or the time of the last move that its vote has followed since.
+    updated_at: Option<Instant>,
+    last_move: Option<VoteMove>,
     /// When its last poll ended.
     polled_at: Option<Instant>,
     /// Whether that poll failed.
     has_failed: bool,
     /// When that poll timed out, or a connection gave up waiting for the next one.
     silent_at: Option<Instant>,
+}
+
+/// A Sentinel has named another server than before.
+#[derive(Clone, Debug)]
+struct VoteMove {
+    from: Address,
+    to: Vote,
+    at: Instant,
+    /// False if the Sentinel may have restarted with old state, or an operator has reset its epoch.
+    is_failover: bool,
 }
 
 impl PrimaryCandidate {
@@ -86,15 +100,11 @@ impl Votes {
         // Votes change only with an answer, so open connections stay while no Sentinel can be reached.
         let PollResult::Named { vote, is_same_connection } = result else { return };
         self.drop_lapsed(now);
-        self.voters[sentinel].voted_at = Some(now);
-        // This is a failover unless the Sentinel has restarted, or an operator has reset its epoch.
-        if let Some(old) = self.voters[sentinel].vote.replace(vote.clone())
-            && old.server != vote.server
-            && old.epoch <= vote.epoch
-            && is_same_connection
-            && Rule::VoteFollows.applies()
-        {
-            self.move_unreachable(&old.server, &vote);
+        self.voters[sentinel].cast(vote, is_same_connection, now);
+        for number in 0..self.voters.len() {
+            if self.voters[number].has_failed {
+                self.catch_up(number);
+            }
         }
     }
 
@@ -121,12 +131,18 @@ impl Votes {
         self.has_chosen &= self.voters.iter().any(|voter| voter.vote.is_some());
     }
 
-    /// A failover also outdates the votes of the Sentinels that cannot tell us so.
-    fn move_unreachable(&mut self, from: &Address, to: &Vote) {
-        for voter in &mut self.voters {
-            if voter.has_failed && voter.vote.as_ref().is_some_and(|vote| vote.server == *from) {
-                voter.vote = Some(to.clone());
-            }
+    /// Moves the vote of an unreachable Sentinel, if others have since shown that it is outdated.
+    fn catch_up(&mut self, sentinel: usize) {
+        let Voter { vote: Some(vote), updated_at, .. } = &self.voters[sentinel] else { return };
+        let all = self.voters.iter().flat_map(|other| &other.last_move);
+        let moves = Vec::from_iter(all.filter(|it| it.from == vote.server && Some(it.at) > *updated_at));
+
+        let is_majority = moves.len() > self.voters.len() / 2 && Rule::VoteFollowsMajority.applies();
+        let is_credible =
+            |it: &&VoteMove| is_majority || (it.is_failover && Rule::VoteFollowsFailover.applies());
+        if let Some(VoteMove { to, at, .. }) = moves.into_iter().find(is_credible).cloned() {
+            self.voters[sentinel].vote = Some(to);
+            self.voters[sentinel].updated_at = Some(at);
         }
     }
 }
@@ -235,6 +251,17 @@ impl Votes {
 }
 
 impl Voter {
+    fn cast(&mut self, vote: Vote, is_same_connection: bool, now: Instant) {
+        self.voted_at = Some(now);
+        self.updated_at = Some(now);
+        if let Some(old) = self.vote.replace(vote.clone())
+            && old.server != vote.server
+        {
+            let is_failover = is_same_connection && old.epoch <= vote.epoch;
+            self.last_move = Some(VoteMove { from: old.server, to: vote, at: now, is_failover });
+        }
+    }
+
     /// A refusal is an answer. A timeout is not, since the caller may have time for another poll.
     fn has_answered(&self, since: Instant) -> bool {
         self.polled_at >= Some(since) && self.silent_at.is_none()

@@ -2,6 +2,8 @@
 //!
 //! Times are in milliseconds, and servers and Sentinels are known by their numbers.
 
+use std::time::Duration;
+
 use super::super::PrimaryChoice;
 use super::super::search::{PrimarySearch, SearchStep};
 use super::super::votes::{PollResult, Vote, Votes};
@@ -78,6 +80,8 @@ struct ModelPoller {
     connected_to: Option<u32>,
     /// The last answer and its time. The checks use this, and not what the rules have kept.
     heard: Option<(Named, u64)>,
+    /// Whether another Sentinel has left that server since.
+    is_overtaken: bool,
 }
 
 enum Link {
@@ -192,7 +196,7 @@ impl ModelClient {
             Health::Up => {
                 let (server, epoch) = sentinel.answer();
                 let is_same_connection = self.pollers[number].connected_to == Some(sentinel.restarts);
-                self.hear(number, (server, epoch), is_same_connection, site.now);
+                self.hear(number, (server, epoch), site.now);
                 PollResult::Named { vote: Vote { server: address(server), epoch }, is_same_connection }
             }
             Health::Stalled => PollResult::TimedOut,
@@ -205,17 +209,17 @@ impl ModelClient {
         self.evict();
     }
 
-    fn hear(&mut self, number: usize, new: Named, is_same_connection: bool, now: u64) {
+    fn hear(&mut self, number: usize, new: Named, now: u64) {
         for poller in &mut self.pollers {
             poller.heard.take_if(|(_, at)| *at + VOTE_LASTS <= now);
         }
-        let Some((old, _)) = self.pollers[number].heard.replace((new, now)) else { return };
-        if is_same_connection && old.0 != new.0 && old.1 <= new.1 {
-            let unreachable = self.pollers.iter_mut().filter(|poller| poller.connected_to.is_none());
-            for (named, _) in unreachable.flat_map(|poller| &mut poller.heard) {
-                if named.0 == old.0 {
-                    *named = new;
-                }
+        let old = self.pollers[number].heard.replace((new, now));
+        self.pollers[number].is_overtaken = false;
+        if let Some(((left, _), _)) = old
+            && left != new.0
+        {
+            for poller in &mut self.pollers {
+                poller.is_overtaken |= poller.heard.is_some_and(|((server, _), _)| server == left);
             }
         }
     }
@@ -251,7 +255,7 @@ impl ModelClient {
             Link::Searching(Searching { search, end, server, connects_until }) => {
                 if let Some(until) = *connects_until {
                     match site.servers[*server] {
-                        Health::Up => search.connected(address(*server), link, now),
+                        Health::Up => search.connected(address(*server), link, Duration::ZERO, now),
                         Health::Stalled if site.now < until => return,
                         Health::Stalled | Health::Dead => search.failed(address(*server)),
                     }
@@ -289,6 +293,10 @@ impl ModelClient {
     }
 
     fn check_votes(&self) -> Verdict {
+        // Nobody knows what such a Sentinel would name now. The set-ups check those cases against the true primary.
+        if self.pollers.iter().any(|it| it.heard.is_some() && it.is_overtaken && it.connected_to.is_none()) {
+            return Ok(());
+        }
         let votes = Vec::from_iter(self.pollers.iter().filter_map(|poller| Some(poller.heard?.0)));
         match self.servers().into_iter().flatten().find(|server| is_outvoted(*server, &votes)) {
             Some(server) => Err(format!("a client uses the outvoted server {server} against {votes:?}")),
