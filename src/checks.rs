@@ -45,7 +45,7 @@ impl Finding {
         Self { subject, text: text.to_owned(), advice: None }
     }
 
-    /// A risk that does not count as a problem, so that `taskrunner check` still succeeds.
+    /// A risk that does not count as a problem, so that `taskrunner check` still succeeds. `is_warning` lists its subject.
     fn warning(subject: &'static str, text: &str) -> Self {
         Self { subject, text: format!("warning: {text}"), advice: None }
     }

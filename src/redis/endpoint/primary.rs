@@ -32,7 +32,7 @@ enum Rule {
     VoteLapses,
     /// Meanwhile, that vote follows a Sentinel that agreed with it and announces a failover.
     VoteFollowsFailover,
-    /// It also follows if most Sentinels leave its server in any way, as when they are rebuilt.
+    /// It also follows if most Sentinels move from its server to one other in any way, as when they are rebuilt.
     VoteFollowsMajority,
     /// A new connection waits for all Sentinels, since at first only one knows of a failover.
     HearsAll,

@@ -163,7 +163,7 @@ impl Sentinels {
             None => {}
             Some(TroubleNews::Lasts) => log::warn!("{}; {DISAGREEMENT_ADVICE}", self.describe_votes()),
             Some(TroubleNews::HasEnded) => {
-                log::info!("the Sentinels that answer agree on the primary {name:?} again")
+                log::info!("the Sentinels that answer agree on the primary {name:?} again");
             }
         }
     }

@@ -23,7 +23,7 @@ const PROMOTED: usize = 2;
 
 type Story = fn(&mut StdRng) -> Verdict;
 
-const SET_UPS: [(&str, Story); 14] = [
+const SET_UPS: [(&str, Story); 16] = [
     ("an outage beside a stale Sentinel", outage_beside_a_stale_sentinel),
     ("good Sentinels that restart", good_sentinels_restart),
     ("distant good Sentinels", distant_good_sentinels),
@@ -34,6 +34,8 @@ const SET_UPS: [(&str, Story); 14] = [
     ("rebuilt Sentinels", all_are_rebuilt),
     ("most are rebuilt, and one is gone", most_are_rebuilt_and_one_is_gone),
     ("the only good Sentinel restarts", the_only_good_sentinel_restarts),
+    ("a stale restart just before a failover", stale_restart_before_a_failover),
+    ("Sentinels return that have missed a failover", lagging_sentinels_return),
     ("a dead server with the highest epoch", highest_epoch_is_dead),
     ("one Sentinel knows of a failover", one_knows_of_a_failover),
     ("only a minority is reachable", only_a_minority_is_reachable),
@@ -286,6 +288,30 @@ fn the_only_good_sentinel_restarts(rng: &mut StdRng) -> Verdict {
     all_use_within(SETTLES_IN, REAL, &mut world)
 }
 
+fn stale_restart_before_a_failover(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&[(REAL, 1); 3], rng);
+    settles_on(REAL, &mut world)?;
+    world.site.sentinels[0].health = Dead;
+    world.site.sentinels[1].restart((STALE, 0));
+    world.run(1000)?;
+    world.site.sentinels[2].names = (PROMOTED, 2);
+    world.site.servers[PROMOTED] = Stalled;
+    world.run(SETTLES_IN)?;
+    never_used(STALE, &world)
+}
+
+fn lagging_sentinels_return(rng: &mut StdRng) -> Verdict {
+    let mut world = world_of(&[(REAL, 1); 3], rng);
+    settles_on(REAL, &mut world)?;
+    for sentinel in &mut world.site.sentinels[1..] {
+        sentinel.health = Dead;
+    }
+    world.site.sentinels[0].names = (PROMOTED, 2);
+    world.run(2000)?;
+    each(&mut world, |sentinel| sentinel.health = if sentinel.names.0 == REAL { Up } else { Dead });
+    all_use_within(SETTLES_IN, PROMOTED, &mut world)
+}
+
 fn highest_epoch_is_dead(rng: &mut StdRng) -> Verdict {
     let mut world = world_of(&[(STALE, 7), (REAL, 0), (REAL, 0)][..rng.random_range(2..=3)], rng);
     world.site.servers[STALE] = if rng.random() { Stalled } else { Dead };
@@ -317,6 +343,7 @@ fn only_a_minority_is_reachable(rng: &mut StdRng) -> Verdict {
     // The failover can come before their polls have timed out.
     world.run(rng.random_range(0..40) * TICK)?;
     each(&mut world, |sentinel| sentinel.names = (PROMOTED, 2));
+    all_use_within(4000, PROMOTED, &mut world)?;
     settles_on(PROMOTED, &mut world)
 }
 

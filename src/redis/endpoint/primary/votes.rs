@@ -137,10 +137,13 @@ impl Votes {
         let all = self.voters.iter().flat_map(|other| &other.last_move);
         let moves = Vec::from_iter(all.filter(|it| it.from == vote.server && Some(it.at) > *updated_at));
 
-        let is_majority = moves.len() > self.voters.len() / 2 && Rule::VoteFollowsMajority.applies();
-        let is_credible =
-            |it: &&VoteMove| is_majority || (it.is_failover && Rule::VoteFollowsFailover.applies());
-        if let Some(VoteMove { to, at, .. }) = moves.into_iter().find(is_credible).cloned() {
+        let is_credible = |one: &VoteMove| {
+            let is_majority =
+                moves.iter().filter(|other| other.to.server == one.to.server).count() > self.voters.len() / 2;
+            (one.is_failover && Rule::VoteFollowsFailover.applies())
+                || (is_majority && Rule::VoteFollowsMajority.applies())
+        };
+        if let Some(VoteMove { to, at, .. }) = moves.iter().copied().find(|it| is_credible(it)).cloned() {
             self.voters[sentinel].vote = Some(to);
             self.voters[sentinel].updated_at = Some(at);
         }
@@ -252,10 +255,13 @@ impl Votes {
 
 impl Voter {
     fn cast(&mut self, vote: Vote, is_same_connection: bool, now: Instant) {
+        // If its vote has followed others, that was our guess, and correcting it is no move.
+        let was_its_own = self.updated_at == self.voted_at;
         self.voted_at = Some(now);
         self.updated_at = Some(now);
         if let Some(old) = self.vote.replace(vote.clone())
             && old.server != vote.server
+            && was_its_own
         {
             let is_failover = is_same_connection && old.epoch <= vote.epoch;
             self.last_move = Some(VoteMove { from: old.server, to: vote, at: now, is_failover });
