@@ -19,7 +19,8 @@ impl Leadership {
     /// message that was just taken.
     ///
     /// - Waiting here is no sign of life to a [`heartbeat`](crate::election::Builder::heartbeat).
-    /// - This method waits for a running `interrupt`, so give its I/O a timeout. One that takes over a second is logged.
+    /// - This method waits for a running `interrupt`, so give its I/O a timeout. One that takes over a second is logged
+    ///   once it or `call` has returned. If neither does, the job is reported as an overrun.
     /// - If `interrupt` panics, that is logged, and it is repeated at least once a second. A panic of `call` reaches the caller.
     /// - Each use starts a thread. If you make thousands of calls a second, wrap their whole loop. Uses can be nested.
     ///

@@ -247,7 +247,7 @@ impl Stopper {
             let _defers = defer_on_this_thread();
             log::warn!(
                 "group {:?}: this instance was dropped right after start(), which stops it, so it will not do its job; \
-                 keep it in a named variable, since `let _ =` drops it at once",
+                 unless you meant that, keep it in a named variable, since `let _ =` drops it at once",
                 self.runtime.group.name()
             );
         }

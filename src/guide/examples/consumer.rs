@@ -6,22 +6,23 @@ use redis::{Commands, Connection, RedisResult};
 use std::{sync::mpsc, time::Duration};
 use taskrunner::election::{Elector, Leadership, WorkResult};
 
-fn connect(url: &str, read_timeout: Duration) -> RedisResult<Connection> {
-    let connection = redis::Client::open(url)?.get_connection_with_timeout(Duration::from_secs(2))?;
-    connection.set_read_timeout(Some(read_timeout))?;
+fn connect(url: &str, timeout: Duration) -> RedisResult<Connection> {
+    let connection = redis::Client::open(url)?.get_connection_with_timeout(timeout)?;
+    connection.set_read_timeout(Some(timeout))?;
     Ok(connection)
 }
 
 pub(crate) fn consume(url: &str, leadership: &Leadership, handle: impl Fn(String)) -> WorkResult {
     let mut orders = connect(url, Duration::from_secs(4))?;
-    let mut control = connect(url, Duration::from_millis(500))?;
     let id: u64 = redis::cmd("CLIENT").arg("ID").query(&mut orders)?;
+    let unblock = || {
+        let mut control = connect(url, Duration::from_millis(500))?;
+        redis::cmd("CLIENT").arg("UNBLOCK").arg(id).exec(&mut control)
+    };
     loop {
         leadership.alive();
-        let popped: Option<(String, String)> = leadership.interruptible(
-            || orders.blpop("orders", 2.0),
-            || _ = redis::cmd("CLIENT").arg("UNBLOCK").arg(id).exec(&mut control),
-        )??;
+        let popped: Option<(String, String)> =
+            leadership.interruptible(|| orders.blpop("orders", 2.0), || _ = unblock())??;
         if let Some((_list, order)) = popped {
             handle(order); // Even if the term has just ended: nobody else has this order.
         }

@@ -42,7 +42,7 @@ fn watch(elector: Elector, stop: &Receiver<()>) -> Result<(), Box<dyn std::error
             _ => {}
         }
     }
-    drop(job); // First, because `stop()` waits for its guard.
+    thread::spawn(move || drop(job)); // `stop()` waits for its guard, for up to the grace period.
     Ok(elector.stop()?)
 }
 

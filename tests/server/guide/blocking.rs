@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use crossbeam_channel::{Sender, unbounded};
 use harness::electors::{MS, builder, expect_listeners, leads, long_lease};
 use harness::server::free_port;
-use harness::{CAP, Process, Server, eventually, wait_until};
+use harness::{CAP, Process, Reply, Server, eventually, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::{Builder, Elector, WorkResult};
 use taskrunner::runner::{Context, ErrorKind, TaskResult, TaskRunner};
@@ -117,6 +117,31 @@ fn the_consumer_handles_each_message_once_and_in_order_through_handovers() {
 }
 
 #[test]
+fn a_stop_unblocks_an_idle_consumer() {
+    let server = Server::start();
+    // `MONITOR` hides this command, but the slow log has it.
+    server.command(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]);
+    // Several, because one `BLPOP` can time out just before the stop.
+    let were_unblocked = [(); 3].map(|()| {
+        let leader =
+            start_consumer(long_lease(&server.url(), "orders"), server.url(), unbounded().0, Arc::default());
+        let id = eventually(CAP, || {
+            let clients = server.command(&["CLIENT", "LIST"]).text().to_owned();
+            let blocked = clients.lines().find(|line| line.contains(" flags=b "));
+            blocked.and_then(|line| line.split(['=', ' ']).nth(1)).map(str::to_owned).ok_or("nobody waits")
+        });
+        stop_cleanly(&leader);
+        let unblock = ["CLIENT", "UNBLOCK", &id].map(|word| Reply::Text(word.to_owned()));
+        server
+            .command(&["SLOWLOG", "GET", "100"])
+            .list()
+            .iter()
+            .any(|entry| entry.list()[3].list() == unblock)
+    });
+    assert!(were_unblocked.contains(&true));
+}
+
+#[test]
 fn the_consumer_handles_a_message_that_is_in_flight_when_its_term_ends() {
     let server = Server::start();
     let (handle, handled) = unbounded();
@@ -142,6 +167,7 @@ fn the_server_and_the_consumer_still_have_a_leader_after_ten_restarts_of_redis()
     let address = free_address();
     let (handle, handled) = unbounded();
     let servers = [(); 2].map(|()| start_server(instance("echo"), address));
+    // They share no mutex, since an empty restart lets terms overlap.
     let consumers =
         [(); 2].map(|()| start_consumer(instance("orders"), url.clone(), handle.clone(), Arc::default()));
 
