@@ -154,6 +154,7 @@ impl Elector {
     /// - [`Permanent`](ErrorKind::Permanent), only without a timeout: the store refuses this instance, for example because the
     ///   password is wrong. The elector goes on trying, in case somebody fixes the cause.
     pub fn wait_for_leadership(&self, timeout: impl Into<Option<Duration>>) -> Result<Leadership, Error> {
+        self.stopper.note_kept();
         self.runtime.owner.check_process()?;
         match timeout.into() {
             Some(timeout) => self.election.shared.wait(Some(timeout)),
@@ -372,6 +373,7 @@ impl Elector {
     /// All of them exist from the start, on followers, too. `leader_election_master_status` is the gauge that client-go has.
     #[must_use]
     pub fn metrics(&self) -> String {
+        self.stopper.note_kept();
         self.election.shared.metrics(self.election.group.name(), self.runtime.reports.dropped_errors())
     }
 
@@ -386,6 +388,7 @@ impl Elector {
     /// - [`Timeout`](ErrorKind::Timeout) if the elector's own threads do not answer in time.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
     pub fn current_leader(&self) -> Result<Inspection, Error> {
+        self.stopper.note_kept();
         self.runtime.owner.check_process()?;
         let call_limit = self.runtime.timing.call_limit;
         let repeat_until = Instant::now() + call_limit;
@@ -466,6 +469,7 @@ impl Elector {
     ///
     /// As [`step_down`](Self::step_down). The instance is drained even if its lease could not be released.
     pub fn set_candidate(&self, is_candidate: bool) -> Result<(), Error> {
+        self.stopper.note_kept();
         self.runtime.owner.check_process()?;
         let (done, answer) = bounded(1);
         self.election.commands.send(Command::SetCandidate { is_candidate, done: Some(done) });

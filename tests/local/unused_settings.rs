@@ -250,6 +250,8 @@ fn a_short_lived_instance_that_has_led_followed_or_was_stopped_gets_no_warning()
         follows(&start());
         drop(leader);
         start().stop().expect("a clean stop");
+        start().set_candidate(false).expect("it withdraws");
+        start().current_leader().expect("an answer");
 
         // Without a shard, it has no election that could show its use.
         let shards = Shards::builder(&store, "feeds", [""; 0]).lead(|_, _| Ok(()));

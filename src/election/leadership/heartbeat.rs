@@ -265,7 +265,7 @@ impl HeartbeatWarning {
                  so that a job that hangs is taken over"
             ),
             Self::UnwatchedJob(silence) => format!(
-                "a spawned job has been silent for {silence:.1?} and may hang, but no other instance takes over, because \
+                "spawned jobs have given no sign of life for {silence:.1?}; if one hangs, no other instance takes over, because \
                  heartbeat watches it only once it has called alive(); call that as the job starts, and at least every {max_silence:?}"
             ),
             Self::SlowStart(silence) => format!(

@@ -74,7 +74,7 @@ impl Stopper {
         Ok(ended)
     }
 
-    /// Rules out the warning about an early drop, for an instance that may have no election to show that it was used.
+    /// Rules out the warning about an early drop. It is for calls after which no election may show that the handle was used.
     pub(crate) fn note_kept(&self) {
         self.is_kept.store(true, Ordering::Relaxed);
     }

@@ -187,6 +187,7 @@ impl Shards {
     ///
     /// [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
     pub fn remove(&self, shard: &str) -> Result<bool, Error> {
+        self.stopper.note_kept();
         let mut names = locked(&self.names);
         self.send(ShardsCommand::ChangeNames { added: Vec::new(), removed: vec![shard.into()] })?;
         Ok(names.remove(shard))
@@ -198,6 +199,7 @@ impl Shards {
     ///
     /// As [`add`](Self::add). If any name is invalid, nothing changes.
     pub fn set_names(&self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), Error> {
+        self.stopper.note_kept();
         let new: BTreeSet<Arc<str>> = names.into_iter().map(|name| name.as_ref().into()).collect();
         // `check_name` can log a warning. So call it outside the lock, and only for names that are not known yet, or
         // every reload would repeat the warning.
@@ -231,6 +233,7 @@ impl Shards {
     ///   occurred meanwhile, it is the source.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
     pub fn set_candidate(&self, is_candidate: bool) -> Result<(), Error> {
+        self.stopper.note_kept();
         let called_at = Instant::now();
         let (done, answer) = bounded(1);
         self.send(ShardsCommand::SetCandidate(is_candidate, done))?;
@@ -292,6 +295,7 @@ impl Shards {
     /// | `leader_election_shard_work_failing` | 1 while this instance is failing |
     #[must_use]
     pub fn metrics(&self) -> String {
+        self.stopper.note_kept();
         self.state.lock().metrics(&self.runtime)
     }
 

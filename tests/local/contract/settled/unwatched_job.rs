@@ -4,7 +4,7 @@
 use super::heartbeat::hang;
 use super::*;
 
-const WARNING: &str = "a spawned job has been silent";
+const WARNING: &str = "spawned jobs have given no sign of life";
 
 #[test]
 fn a_silent_job_keeps_its_term_and_the_log_repeats_the_remedy() {
