@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use crossbeam_channel::unbounded;
+use crossbeam_channel::{Sender, unbounded};
 use harness::command_line::queue;
 use harness::dashboard::Dashboard;
 use harness::electors::key_of;
@@ -30,6 +30,21 @@ fn hang(context: &Context, (): ()) -> taskrunner::runner::TaskResult {
 
 fn dispatch(runner: &TaskRunner, task: &str, count: usize) {
     assert!(runner.client().dispatch_many(task, vec![(); count]).iter().all(Result::is_ok));
+}
+
+/// Starts a runner with this many running tasks that outlast a stop. Each message to the sender ends one.
+fn with_long_tasks(builder: Builder, count: usize) -> (TaskRunner, Sender<()>) {
+    let (started, starts) = unbounded();
+    let (finish, finishes) = unbounded();
+    let long = move |_: &Context, (): ()| {
+        started.send(()).ok();
+        finishes.recv_timeout(2 * CAP)
+    };
+    let runner = builder.task("long", long).start().expect("it starts");
+    dispatch(&runner, "long", count);
+    // A worker is busy before its handler starts, and until then a stop hands its task back.
+    wait_until(|| starts.len() == count);
+    (runner, finish)
 }
 
 /// Waits until the leader has made more decisions than it remembers. Each renews the shared key.
@@ -81,11 +96,7 @@ fn each_instance_keeps_to_its_own_bounds() {
 #[test]
 fn an_instance_that_only_finishes_its_tasks_gets_no_share_of_the_load() {
     let server = Server::start();
-    let (finish, finishes) = unbounded::<()>();
-    let long = move |_: &Context, (): ()| finishes.recv_timeout(2 * CAP);
-    let old = scaling(&server.url(), 1..=50).task("long", long).start().expect("it starts");
-    dispatch(&old, "long", 12);
-    wait_until(|| old.activity().busy == 12);
+    let (old, finish) = with_long_tasks(scaling(&server.url(), 1..=50), 12);
     let new = scaling(&server.url(), 1..=50).start().expect("it starts");
     have_workers(&[&new], &[6]);
 
@@ -99,11 +110,7 @@ fn an_instance_that_only_finishes_its_tasks_gets_no_share_of_the_load() {
 #[test]
 fn a_queue_whose_last_instance_is_finishing_lacks_workers_only_once_a_task_waits() {
     let server = Server::start();
-    let (finish, finishes) = unbounded::<()>();
-    let long = move |_: &Context, (): ()| finishes.recv_timeout(2 * CAP);
-    let runner = scaling(&server.url(), 1..=2).task("long", long).start().expect("it starts");
-    dispatch(&runner, "long", 1);
-    wait_until(|| runner.activity().busy == 1);
+    let (runner, finish) = with_long_tasks(scaling(&server.url(), 1..=2), 1);
     let client = client_at(&server.url());
     let lacks_workers = || {
         let snapshot = client.inspector().snapshot().expect("a reply").stuck_after(Duration::ZERO);
