@@ -11,6 +11,7 @@
 //! | `tr-chores` | On the leader: does the chores of the queues other than the main one | with the term |
 //! | `tr-call` | On a cluster: makes one call for several queues in parallel | with that call |
 //! | `tr-snapshot` | In a `Monitor`: reads some of the groups | with the snapshot |
+//! | `tr-spare` | Keeps room for other threads while the pool grows | once the pool has grown |
 //! | `tr-stop` | Stops the elector | with the elector |
 //! | `tr-closures`, `tr-policy`, `tr-events` | Call `unique_by` for the leader, the capacity policy, and the other callbacks | after the last call |
 //! | `tr-measured` | Calls `on_measured` and `on_long_queue`, if there is also an `on_error` | after the last call |

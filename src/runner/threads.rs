@@ -118,13 +118,14 @@ impl Threads {
         if state.is_closed {
             return Err(Error::stopped());
         }
+        // This frees their stacks, which the new thread may need.
+        state.threads.retain(|thread| !thread.has_ended());
         let id = self.id;
         let spawned = JoinableThread::spawn(name, move || {
             GROUP.set(Some(id));
             body();
         });
         let thread = spawned.map_err(|error| Error::system(&format!("the thread {name}"), error))?;
-        state.threads.retain(|thread| !thread.has_ended());
         state.threads.push(thread);
         Ok(())
     }

@@ -19,6 +19,7 @@ mod poll;
 pub(crate) mod queue_chores;
 mod records;
 pub(super) mod state;
+mod thread_limit;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -76,7 +77,11 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
     let chore = Chore::<InstanceChores<'_>>::new;
     // Each chore has the time of its first run, and returns that of its next.
     let chores = vec![
-        chore(now, |state| Ok(state.poll.run(state.instance, state.connection)?)),
+        chore(now, |state| {
+            let next = state.poll.run(state.instance, state.connection)?;
+            state.capacity.queues_counted(state.poll.registered_queues());
+            Ok(next)
+        }),
         chore(now, |state| Ok(state.capacity.read(state.instance, state.connection)?))
             .woken_by(Topic::CapacityChanged),
         chore(now, |state| Ok(state.capacity.check_leader(state.instance)?)),

@@ -50,6 +50,8 @@ mod shortcuts;
 mod silence;
 mod stats;
 mod stats_round_trips;
+#[cfg(target_os = "linux")]
+mod thread_limit;
 mod timeouts;
 mod traffic;
 mod transactions;

@@ -6,13 +6,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::thread_limit::ThreadLimit;
 use crate::base::text::counted;
 use crate::base::{Instant, log};
 use crate::runner::error::Error;
 use crate::runner::settings::Settings;
 use crate::runner::store::{BoundedConnection, CapacityDecision, unless_polled};
 use crate::runner::worker::instance::Instance;
-use crate::runner::worker::running::resize_pool;
 
 /// How often the decision is read, in case a message was missed.
 const READ_EVERY: Duration = Duration::from_secs(5);
@@ -27,6 +27,8 @@ pub(super) struct KnownCapacity {
     /// What the present Go leader has decided. Only `autoscale` reads it.
     from_go: Option<u32>,
     has_warned_of_excess: bool,
+    thread_limit: ThreadLimit,
+    registered_queues: usize,
 }
 
 impl KnownCapacity {
@@ -85,14 +87,20 @@ impl KnownCapacity {
         Ok(Instant::now() + instance.settings.decide_every.min(READ_EVERY))
     }
 
-    fn apply(&self, instance: &Arc<Instance>) -> Result<(), Error> {
+    /// Notes how many queues the group has, since leading takes a thread for each.
+    pub(super) fn queues_counted(&mut self, registered: usize) {
+        self.registered_queues = registered;
+    }
+
+    fn apply(&mut self, instance: &Arc<Instance>) -> Result<(), Error> {
         let settings = &instance.settings;
         let workers = self.wanted(settings).clamp(settings.min_workers(), settings.max_workers());
+        let workers = workers.min(self.thread_limit.most_workers());
         if workers == instance.pool.target() || instance.stopping.is_set() {
             return Ok(());
         }
         log::debug!("this instance now runs {}", counted(workers, "worker"));
-        resize_pool(instance, workers)
+        self.thread_limit.resize(instance, workers, self.registered_queues.max(instance.queues.len()))
     }
 
     /// The number of workers, before this instance's own bounds.

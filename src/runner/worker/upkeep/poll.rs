@@ -79,6 +79,11 @@ impl PollState {
         Ok(now + CHECK_ROLE_EVERY)
     }
 
+    /// How many queues the group had at the last poll.
+    pub(super) fn registered_queues(&self) -> usize {
+        self.registry.names().count()
+    }
+
     /// Wakes the chores for which a poll has found work, and reports the problems that it has found.
     fn act_on(
         &mut self,
