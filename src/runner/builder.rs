@@ -416,6 +416,9 @@ impl Builder {
     /// highest need of the last twelve decisions, so by default it grows within 5 s and shrinks after a minute. No task is
     /// interrupted. For a target below 10 s, set [`decide_every`](Self::decide_every) to half of it.
     ///
+    /// The pool grows only if the present one would take half the target or more. A backlog can take it to its maximum, so
+    /// choose one that your database and other services can bear.
+    ///
     /// Set it on every instance, since any of them can lead. Until a leader decides, an instance runs
     /// [`workers`](Self::workers), or the nearest number in the range. The [guide](crate::guide::workers#scaling-with-the-load)
     /// has the details.

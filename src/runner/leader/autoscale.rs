@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::backlog::{BacklogReader, Purpose};
+use super::backlog::{BacklogReader, GroupBacklog, Purpose};
 use super::capacity::{PublishedCapacity, publish};
 use super::term::LeaderTerm;
 use super::timings::CollectedTimings;
 use crate::base::text::counted;
 use crate::base::{Instant, log};
 use crate::runner::error::Error;
-use crate::runner::model::{Autoscale, Autoscaler, Observation, Scaling};
+use crate::runner::model::{Autoscale, Autoscaler, Observation, QueueLoad, Scaling};
 use crate::runner::store::ChoreError;
 
 /// Go instances read the decision about once a minute.
@@ -62,37 +62,50 @@ impl AutoscaleChore {
             inherited_average = Some(timings.average(term)?).filter(|average| !average.is_zero());
         }
         // The rule finds the group's run time by itself, so it gets no average.
-        let mut queues = self.backlog.read(term, Duration::ZERO, Purpose::Autoscale)?.queues;
+        let GroupBacklog { mut queues, is_incomplete, .. } =
+            self.backlog.read(term, Duration::ZERO, Purpose::Autoscale)?;
         for queue in &mut queues {
             // A stopping instance reports no workers, and takes no share of the load.
             queue.pools.retain(|_, workers| *workers > 0);
         }
-        let throughput = self.throughput(timings.ended_runs(term)?);
+        let decide_every = term.chores.settings.decide_every;
+        let interval = self.last_count.as_ref().map_or(decide_every, |last| last.at.elapsed());
+        let throughput = self.throughput(timings.ended_runs(term)?, Instant::now());
+        let max_workers = self.common_bound(term.chores.settings.max_workers(), &queues);
+        let seen =
+            Observation { queues, is_incomplete, interval, throughput, inherited_average, max_workers };
 
         let rule = self.rule.get_or_insert_with(|| Autoscaler::new(self.options.clone(), self.workers));
-        let scaling = rule.decide(&Observation { queues, throughput, inherited_average });
+        let scaling = rule.decide(&seen);
 
         publish(term, Some(scaling.workers), published)?;
-        self.log(&term.session.keys.group, scaling);
+        self.log(&term.session.keys.group, scaling, max_workers);
         self.share_with_go(term, scaling.workers);
-        Ok(Instant::now() + term.chores.settings.decide_every)
+        Ok(Instant::now() + decide_every)
+    }
+
+    /// The leader's `max_workers`, if it is below the range's maximum and no instance runs more. It does not bound the
+    /// decision, since another instance may allow more.
+    fn common_bound(&self, max_workers: u32, queues: &[QueueLoad]) -> Option<u32> {
+        let fits_all = queues.iter().flat_map(|queue| queue.pools.values()).all(|pool| *pool <= max_workers);
+        (fits_all && max_workers < *self.options.workers.end()).then_some(max_workers)
     }
 
     /// How many runs of each task have ended per second since the last call, given their totals.
-    fn throughput(&mut self, runs: BTreeMap<String, u64>) -> BTreeMap<String, f64> {
+    fn throughput(&mut self, runs: BTreeMap<String, u64>, now: Instant) -> BTreeMap<String, f64> {
         let mut throughput = BTreeMap::new();
         if let Some(last) = &self.last_count {
-            let seconds = last.at.elapsed().as_secs_f64();
+            let seconds = now.saturating_duration_since(last.at).as_secs_f64();
             for (task, total) in &runs {
                 let ended = total.saturating_sub(last.runs.get(task).copied().unwrap_or(0));
                 throughput.insert(task.clone(), ended as f64 / seconds);
             }
         }
-        self.last_count = Some(RunCount { at: Instant::now(), runs });
+        self.last_count = Some(RunCount { at: now, runs });
         throughput
     }
 
-    fn log(&mut self, group: &str, scaling: Scaling) {
+    fn log(&mut self, group: &str, scaling: Scaling, max_workers: Option<u32>) {
         let workers = counted(scaling.workers, "worker");
         let mut load = format!(
             "{} and {}",
@@ -106,14 +119,22 @@ impl AutoscaleChore {
         let before = self.workers.replace(scaling.workers);
         if before != self.workers {
             let from = before.map(|before| format!(" from {before}")).unwrap_or_default();
-            log::info!("group {group:?}: scaling{from} to {workers} per instance; it has {load}");
+            let bound = match max_workers {
+                Some(most) if most < scaling.workers => format!(", of which max_workers allows {most}"),
+                _ => String::new(),
+            };
+            log::info!("group {group:?}: scaling{from} to {workers} per instance{bound}; it has {load}");
         }
 
         if scaling.is_maximum_too_small && self.warned_at.is_none_or(|at| at.elapsed() >= WARN_EVERY) {
             self.warned_at = Some(Instant::now());
+            let bound = match max_workers {
+                Some(most) => format!("max_workers ({most})"),
+                None => format!("autoscale's maximum of {workers} per instance"),
+            };
             log::warn!(
-                "group {group:?}: tasks may wait longer than {:?}, because autoscale's maximum of {workers} per instance \
-                 is too small for {load}; raise it and any max_workers, or add instances",
+                "group {group:?}: tasks may wait longer than {:?}, because {bound} is too small for {load}; raise it and any \
+                 lower max_workers, or add instances",
                 self.options.target_wait,
             );
         }
@@ -139,4 +160,25 @@ fn inherited_decision(term: &mut LeaderTerm<'_>) -> Result<Option<u32>, Error> {
     // If this key is refused, the write that follows logs it.
     let shared = term.session.capacity().read_shared().unwrap_or(None);
     Ok(ours.max(shared))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_throughput_counts_only_the_runs_since_the_last_decision() {
+        let mut chore =
+            AutoscaleChore::new(Autoscale { workers: 1..=2, target_wait: Duration::from_secs(10) });
+        let start = Instant::now();
+        let mut throughput = |second, total| {
+            let now = start + Duration::from_secs(second);
+            chore.throughput([("job".to_owned(), total)].into(), now).remove("job")
+        };
+        assert_eq!(throughput(0, 1000), None);
+        assert_eq!(throughput(5, 1050), Some(10.0));
+        assert_eq!(throughput(7, 1056), Some(3.0));
+        // Redis has lost the timings.
+        assert_eq!(throughput(12, 0), Some(0.0));
+    }
 }

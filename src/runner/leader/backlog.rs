@@ -21,6 +21,8 @@ pub(super) struct GroupBacklog {
     pub(super) length: u64,
     /// Also true if a queue could not be read.
     pub(super) is_estimate: bool,
+    /// A queue or the registry could not be read.
+    pub(super) is_incomplete: bool,
     pub(super) instances: u32,
     pub(super) workers: u32,
     pub(super) queues: Vec<QueueLoad>,
@@ -74,7 +76,7 @@ impl BacklogReader {
 
         // Another chore reports a registry that cannot be read.
         let registry = term.session.registry().read();
-        total.is_estimate = registry.is_err();
+        total.is_incomplete = registry.is_err();
         let group = GroupReading { purpose, average, registry: registry.unwrap_or_default(), instances };
         let mut queues = group.counted_queues(term);
 
@@ -105,7 +107,7 @@ impl BacklogReader {
             }
         }
         group.add_up(readings, &mut total);
-        total.is_estimate |= !errors.is_empty();
+        total.is_incomplete |= !errors.is_empty();
 
         // If all have failed, the caller backs off as a whole, so no queue needs a pause of its own.
         if errors.len() == queues.len()
@@ -118,7 +120,8 @@ impl BacklogReader {
             term.chores.report_unless_exiting(error);
         }
 
-        total.is_estimate |= !self.retry_at.is_empty();
+        total.is_incomplete |= !self.retry_at.is_empty();
+        total.is_estimate |= total.is_incomplete;
         Ok(total)
     }
 }

@@ -15,7 +15,8 @@ use super::capacity::have_workers;
 use super::{client_at, on_server_and_cluster, runner_at};
 use crate::guide::examples;
 
-const TARGET: Duration = Duration::from_secs(10);
+/// Two decisions, like a target of 10 s at the default pace.
+const TARGET: Duration = Duration::from_millis(40);
 /// The key that Go instances read and write.
 const SHARED: &str = "taskrunner:g:worker_tuning_capacity";
 
@@ -158,10 +159,63 @@ fn paused_capped_and_abandoned_queues_get_only_the_workers_that_they_can_use() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_backlog_that_will_meet_a_long_target_causes_no_growth_and_no_warning() {
+    in_own_process(|| {
+        let logged = warnings();
+        for maximum in [8, 2] {
+            let server = Server::start();
+            let builder =
+                scaling(&server.url(), 2..=maximum).autoscale(2..=maximum, Duration::from_secs(3600));
+            let runner = builder.workers(2).start().expect("it starts");
+            dispatch(&runner, "hang", 20);
+            let_it_settle(&server);
+            assert_eq!(runner.activity().workers, 2);
+        }
+        assert!(logged.with("is too small").is_empty());
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_capped_queue_leaves_a_worker_free_for_the_others() {
+    let server = Server::start();
+    let builder = scaling(&server.url(), 2..=32).add_queue(Queue::named("bulk").max_workers(8));
+    let runner = builder.start().expect("it starts");
+    for _ in 0..20 {
+        runner.client().prepare("hang").queue("bulk").send(&()).expect("it is dispatched");
+    }
+    wait_until(|| runner.activity().busy == 8);
+    let_it_settle(&server);
+    have_workers(&[&runner], &[9]);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_queue_keeps_its_workers_while_the_leader_cannot_read_it() {
+    let server = Server::start();
+    let runner = scaling(&server.url(), 1..=6).add_queue("bulk").start().expect("it starts");
+    for _ in 0..6 {
+        runner.client().prepare("hang").queue("bulk").send(&()).expect("it is dispatched");
+    }
+    wait_until(|| runner.activity().busy == 6);
+    let_it_settle(&server);
+
+    let replace = "redis.call('RENAME', KEYS[1], KEYS[2]) redis.call('SET', KEYS[1], 'no stream')";
+    server.command(&["EVAL", replace, "2", "g:bulk", "saved"]);
+    let_it_settle(&server);
+    assert_eq!(server.command(&["HGET", "taskrunner:g:capacity", "workers"]).text(), "6");
+    // The stop hands the tasks back to the stream.
+    server.command(&["RENAME", "saved", "g:bulk"]);
+}
+
+#[test]
 fn a_rate_limited_backlog_gets_workers_before_its_tasks_are_admitted() {
     let server = Server::start();
     let limited = Task::new("limited").rate_limit(10, Duration::from_secs(1));
-    let runner = scaling(&server.url(), 4..=40).task(limited, hang).start().expect("it starts");
+    // The target is long enough for the rate to fill the pool.
+    let builder = scaling(&server.url(), 4..=40).autoscale(4..=40, Duration::from_secs(10));
+    let runner = builder.task(limited, hang).start().expect("it starts");
     have_workers(&[&runner], &[4]);
     dispatch(&runner, "limited", 1000);
     have_workers(&[&runner], &[40]);
@@ -224,11 +278,24 @@ fn a_refusal_of_the_shared_key_and_a_maximum_that_stays_too_small_are_each_logge
 }
 
 #[test]
+fn the_warning_names_max_workers_if_that_is_the_bound() {
+    in_own_process(|| {
+        let logged = warnings();
+        let server = Server::start();
+        let runner = scaling(&server.url(), 2..=32).max_workers(8).start().expect("it starts");
+        dispatch(&runner, "hang", 100);
+        wait_until(|| !logged.with("is too small").is_empty());
+        let warning = &logged.with("is too small")[0];
+        assert!(warning.contains("because max_workers (8) is too small"), "{warning}");
+    });
+}
+
+#[test]
 fn a_target_that_passes_between_two_decisions_is_logged() {
     in_own_process(|| {
         let logged = warnings();
         let server = Server::start();
-        for (target, count) in [(TARGET, 0), (Duration::from_secs(1), 1)] {
+        for (target, count) in [(Duration::from_secs(10), 0), (Duration::from_secs(1), 1)] {
             drop(runner_at(&server.url()).autoscale(1..=4, target).start().expect("it starts"));
             assert_eq!(logged.with("is shorter than decide_every").len(), count);
         }

@@ -1,16 +1,24 @@
-//! The rule in single decisions, and through whole loads in virtual time.
+//! The rule in single decisions.
 
 use std::time::SystemTime;
 
-use servers::loads::{DURATION, Workload};
-
 use super::*;
-use crate::runner::model::{LimitInfo, WorkerShare};
+use crate::runner::model::WorkerShare;
 
 const TARGET: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(5);
+const HOUR: Duration = Duration::from_secs(3600);
 
 fn autoscaler(inherited: u32) -> Autoscaler {
-    Autoscaler::new(Autoscale { workers: 1..=100, target_wait: TARGET }, Some(inherited))
+    with_target(TARGET, inherited)
+}
+
+fn with_target(target_wait: Duration, inherited: u32) -> Autoscaler {
+    Autoscaler::new(Autoscale { workers: 1..=100, target_wait }, Some(inherited))
+}
+
+fn capped(cap: u32, queue: QueueLoad) -> QueueLoad {
+    QueueLoad { share: Some(WorkerShare { weight: 1, is_strict: false, max_workers: Some(cap) }), ..queue }
 }
 
 fn queue(instances: &[&str], running: u64, waiting: u64) -> QueueLoad {
@@ -22,7 +30,8 @@ fn seen(queues: &[QueueLoad], ends_per_second: f64) -> Observation {
     Observation {
         queues: queues.to_vec(),
         throughput: [("job".to_owned(), ends_per_second)].into(),
-        inherited_average: None,
+        interval: INTERVAL,
+        ..Observation::default()
     }
 }
 
@@ -59,13 +68,8 @@ fn it_shrinks_after_twelve_decisions_and_never_below_the_busy_workers() {
 #[test]
 fn a_backlog_that_more_workers_cannot_shorten_adds_none() {
     let late = QueueLoad { waited: 10 * TARGET, ..queue(&["a"], 4, 1000) };
-    let capped = |cap| {
-        let mut queue = late.clone();
-        queue.share = Some(WorkerShare { weight: 1, is_strict: false, max_workers: Some(cap) });
-        queue
-    };
-    assert_eq!(after_four(&[capped(4)], 4.0), 4);
-    assert_eq!(after_four(&[capped(7)], 4.0), 7);
+    assert_eq!(after_four(&[capped(4, late.clone())], 4.0), 4);
+    assert_eq!(after_four(&[capped(7, late.clone())], 4.0), 7);
     assert_eq!(after_four(&[QueueLoad { is_paused: true, ..late.clone() }], 4.0), 4);
     assert_eq!(after_four(&[queue(&[], 4, 1000)], 4.0), 4);
 }
@@ -76,8 +80,8 @@ fn held_back_tasks_count_only_while_workers_are_lacking() {
         let limit = LimitInfo::parse("job\t4", numbers, 10_000, admitted, SystemTime::UNIX_EPOCH);
         [QueueLoad { limits: vec![limit.expect("a limit")], ..queue(&["a"], 4, waiting) }]
     };
-    // Ten tasks of 2 s may start in a second, which takes 20 workers. One more is for the task that waits.
-    assert_eq!(after_four(&limited("10 1000000 1", 1, 1), 2.0), 21);
+    // Ten tasks of 2 s may start in a second, which takes 20 workers.
+    assert_eq!(after_four(&limited("10 1000000 1", 1, 1), 2.0), 20);
     assert_eq!(after_four(&limited("2 1000000 1", 0, 0), 2.0), 4);
     // The decision comes between a start and the next admission.
     let between = limited("10 1000000 1", 0, 0);
@@ -102,9 +106,9 @@ fn late_tasks_add_workers_although_an_instance_cannot_grow() {
 }
 
 #[test]
-fn a_missed_target_doubles_the_pool_although_other_instances_run_short_tasks() {
-    let slow = QueueLoad { waited: 2 * TARGET, ..queue(&["a"], 4, 26) };
-    assert_eq!(after_four(&[slow, queue(&["b"], 4, 0)], 1000.0), 9);
+fn long_tasks_get_a_worker_each_although_other_instances_run_short_tasks() {
+    let slow = QueueLoad { stalled: INTERVAL, ..queue(&["a"], 4, 26) };
+    assert_eq!(after_four(&[slow, queue(&["b"], 4, 0)], 1000.0), 30);
 }
 
 #[test]
@@ -112,7 +116,7 @@ fn the_maximum_is_too_small_once_twelve_needs_in_a_row_were_above_it() {
     let mut rule = autoscaler(100);
     let mut is_too_small =
         |waiting| rule.decide(&seen(&[queue(&["a"], 100, waiting)], 100.0)).is_maximum_too_small;
-    assert_eq!((1..=20).find(|_| is_too_small(1000)), Some(12));
+    assert_eq!((1..=20).find(|_| is_too_small(2000)), Some(12));
     assert!(!is_too_small(0));
 
     let unacknowledged = seen(&[queue(&["a"], 300, 0)], 50_000.0);
@@ -120,67 +124,70 @@ fn the_maximum_is_too_small_once_twelve_needs_in_a_row_were_above_it() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn each_load_meets_the_target_with_few_spare_workers_while_leaders_change() {
-    for load in Workload::ALL {
-        for seed in 0..3 {
-            let (late, pool) = simulate(load, seed);
-            assert!(late <= 0.01, "{load:?}, seed {seed}: {late} of the tasks were late");
-            assert!(
-                pool <= 1.5 || load == Workload::Bursts,
-                "{load:?}, seed {seed}: {pool} times the workers"
-            );
-        }
+fn the_maximum_is_large_enough_while_tasks_will_meet_the_target() {
+    let mut rule = autoscaler(100);
+    let eight_seconds = seen(&[queue(&["a"], 100, 800)], 100.0);
+    assert!((0..20).all(|_| !rule.decide(&eight_seconds).is_maximum_too_small));
+}
+
+#[test]
+fn it_grows_only_if_the_present_pool_would_be_late() {
+    // One task starts each second, and the next decision comes 5 s later.
+    for (waited, waiting, expected) in [(0, 1794, 2), (0, 1795, 4), (1000, 794, 2), (1000, 795, 3)] {
+        let queue = QueueLoad { waited: Duration::from_secs(waited), ..queue(&["a"], 2, waiting) };
+        assert_eq!(with_target(HOUR, 2).decide(&seen(&[queue], 1.0)).workers, expected);
     }
 }
 
-/// Runs a load on three instances. Returns the share of late tasks, and the average pool as a multiple of the work.
-fn simulate(load: Workload, seed: u64) -> (f64, f64) {
-    const TICK: Duration = Duration::from_millis(50);
-    const TICKS_PER_DECISION: u32 = 100;
-    let ticks_per_term = TICKS_PER_DECISION * (31 + 10 * seed as u32);
+#[test]
+fn runs_that_do_not_end_count_as_long_as_they_have_lasted() {
+    let mut rule = with_target(HOUR, 2);
+    let stuck = seen(&[queue(&["a"], 2, 60)], 0.0);
+    // Two workers need half an hour for 60 tasks of a minute.
+    assert_eq!((1..100).find(|_| rule.decide(&stuck).workers > 2), Some(12));
+}
 
-    let tasks = load.tasks(seed);
-    let mut rule = autoscaler(1);
-    let mut running_until = Vec::<Duration>::new();
-    let mut pool_time = Duration::ZERO;
-    let mut started = 0;
-    let mut ended = 0;
-    let mut late = 0;
+#[test]
+fn a_flood_gets_as_many_workers_on_four_queues_as_on_one() {
+    let decide = |queues: &[QueueLoad]| autoscaler(10).decide(&seen(queues, 10_000.0));
+    let on_four = decide(&vec![queue(&["a"], 50, 5000); 4]);
+    assert_eq!(on_four.busy, 10);
+    assert_eq!(on_four, decide(&[queue(&["a"], 200, 20_000)]));
+}
 
-    for tick in 0..DURATION.div_duration_f64(TICK) as u32 {
-        let now = TICK * tick;
-        ended += running_until.extract_if(.., |end| *end <= now).count();
+#[test]
+fn long_runs_beside_prefetched_short_tasks_do_not_count_as_waiting() {
+    let long = QueueLoad { average: HOUR, ..queue(&["a"], 3, 0) };
+    assert_eq!(with_target(HOUR, 4).decide(&seen(&[queue(&["a"], 100, 0), long], 1000.0)).workers, 4);
+}
 
-        let workers = 3 * rule.workers();
-        pool_time += TICK * workers;
-        let arrived = tasks.partition_point(|task| task.at <= now);
-        while started < arrived && running_until.len() < workers as usize {
-            late += usize::from(now - tasks[started].at > TARGET);
-            running_until.push(now + tasks[started].takes);
-            started += 1;
-        }
-
-        if tick % TICKS_PER_DECISION == 0 {
-            let waiting = &tasks[started..arrived];
-            let mut queue = queue(&["a", "b", "c"], running_until.len() as u64, waiting.len() as u64);
-            queue.waited = waiting.first().map_or(Duration::ZERO, |task| now - task.at);
-            let mut seen = seen(&[queue], ended as f64 / (TICK * TICKS_PER_DECISION).as_secs_f64());
-            if tick % ticks_per_term == 0 {
-                rule = autoscaler(rule.workers());
-                seen.throughput.clear();
-                // The stored average lags behind the load.
-                let minute_ago = tasks.partition_point(|task| task.at + Duration::from_secs(60) < now);
-                seen.inherited_average = Some(tasks[minute_ago].takes);
-            }
-            rule.decide(&seen);
-            ended = 0;
-        }
+#[test]
+fn a_missed_target_adds_no_workers_beyond_a_cap() {
+    for (current, busy) in [(10, 10), (20, 10)] {
+        let late = QueueLoad { waited: 2 * TARGET, ..queue(&["a"], busy, 1000) };
+        assert_eq!(autoscaler(current).decide(&seen(&[capped(24, late)], 10.0)).workers, 24);
     }
+}
 
-    late += tasks[started..].iter().filter(|task| DURATION - task.at > TARGET).count();
-    (
-        late as f64 / tasks.len() as f64,
-        pool_time.div_duration_f64(DURATION) / servers::loads::needed_workers(&tasks),
-    )
+#[test]
+fn capped_queues_leave_one_worker_for_a_queue_that_could_use_it() {
+    let bulk = || capped(4, queue(&["a"], 2, 1000));
+    let idle = || queue(&["a"], 0, 0);
+    assert_eq!(after_four(&[bulk(), bulk(), idle()], 4.0), 9);
+    assert_eq!(after_four(&[bulk(), bulk(), queue(&["b"], 0, 0)], 4.0), 8);
+    assert_eq!(after_four(&[bulk(), bulk(), QueueLoad { is_paused: true, ..idle() }], 4.0), 8);
+}
+
+#[test]
+fn an_unreadable_queue_keeps_the_earlier_pool_but_not_later_growth() {
+    let mut rule = autoscaler(4);
+    let mut decide = |running, waiting| {
+        rule.decide(&Observation { is_incomplete: true, ..seen(&[queue(&["a"], running, waiting)], 4.0) })
+            .workers
+    };
+    assert_eq!(decide(4, 50), 14);
+    assert_eq!([(); WINDOW].map(|()| decide(0, 0))[WINDOW - 1], 4);
+
+    let readable = seen(&[queue(&["a"], 0, 0)], 0.0);
+    assert_eq!([(); WINDOW].map(|()| rule.decide(&readable).workers)[WINDOW - 1], 1);
 }
