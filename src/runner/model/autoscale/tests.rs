@@ -1,5 +1,7 @@
 //! The rule in single decisions.
 
+mod loads;
+
 use std::time::SystemTime;
 
 use super::*;
