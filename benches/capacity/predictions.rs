@@ -9,6 +9,7 @@ use harness::bench::report::{self, Goal, STAGE_LIMIT, number};
 use harness::{Server, wait_until};
 use taskrunner::runner::{Builder, Context, Queue, Retention, TaskRunner};
 
+const WORKERS: u32 = 20;
 const RUN_TIME: Duration = Duration::from_millis(200);
 
 struct Case {
@@ -34,6 +35,7 @@ pub(crate) fn print() -> Result<()> {
         case("beside a capped queue", [300, 20], |runner| {
             runner.add_queue(Queue::named("other").max_workers(2))
         }),
+        case("empty, beside a full pool", [0, 20], |runner| runner.add_queue("other")),
         case("below strict priority", [0, 300], |runner| {
             runner.add_queue(Queue::named("other").weight(2)).strict_priority()
         }),
@@ -43,7 +45,11 @@ pub(crate) fn print() -> Result<()> {
     report::header(&["wait in s", "real", "Stats", "Measurement", "worst factor"]);
     for case in cases {
         let waits = measure(&case)?.map(|wait| wait.as_secs_f64());
-        let factor = waits.iter().map(|wait| f64::max(wait / waits[0], waits[0] / wait)).fold(1.0, f64::max);
+        // A measurement has the slowest queue's wait, which is the other's if none of its tasks go first.
+        let is_slowest = case.tasks[0] > 0 || case.tasks[1] > WORKERS as usize;
+        let compared = if is_slowest { &waits[1..] } else { &waits[1..2] };
+        let factor =
+            compared.iter().map(|wait| f64::max(wait / waits[0], waits[0] / wait)).fold(1.0, f64::max);
         report::row(case.label, waits.map(number).into_iter().chain([Goal::AtMost(2.0).cell(factor)]));
     }
     Ok(())
@@ -55,7 +61,7 @@ fn measure(case: &Case) -> Result<[Duration; 3]> {
     let (measured, measurements) = unbounded();
     let (started, starts) = unbounded();
     let runner = (case.options)(TaskRunner::builder(server.url(), "bench"))
-        .workers(20)
+        .workers(WORKERS)
         .measure_every(RUN_TIME / 4)
         .on_measured(move |measurement| _ = measured.send(measurement.predicted_wait))
         .task("job", |context: &Context, (): ()| context.sleep(RUN_TIME))

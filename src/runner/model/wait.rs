@@ -57,13 +57,14 @@ impl QueueLoad {
         if self.has_free_worker(&rivals) {
             behind_own = behind_own.min(PICKUP);
         }
-        behind_own.max(self.wait_among(&rivals)).max(self.waited).max(self.stalled)
+        let behind_rivals = self.wait_among(&rivals).max(self.wait_for_running(&rivals));
+        behind_own.max(behind_rivals).max(self.waited).max(self.stalled)
     }
 
     /// Whether the tasks of other queues can change the prediction.
     pub(crate) fn depends_on_others(&self) -> bool {
         let has_tasks = self.waiting > 0 || self.running > 0;
-        !self.pools.is_empty() && (has_tasks || self.share.is_some_and(|share| share.is_strict))
+        !self.pools.is_empty() && (has_tasks || self.share.is_some())
     }
 
     /// How many of an instance's workers may run its tasks at once.
@@ -78,10 +79,24 @@ impl QueueLoad {
     }
 
     fn has_free_worker(&self, rivals: &[&Self]) -> bool {
+        self.waiting == 0 && self.running < self.workers() && !self.is_pool_full(rivals)
+    }
+
+    fn is_pool_full(&self, rivals: &[&Self]) -> bool {
         // A rival can also run on further instances.
         let elsewhere = |rival: &Self| rival.pool_workers().saturating_sub(self.pool_workers());
         let taken: u64 = rivals.iter().map(|rival| rival.running.saturating_sub(elsewhere(rival))).sum();
-        self.waiting == 0 && self.running < self.workers() && self.running + taken < self.pool_workers()
+        self.running + taken >= self.pool_workers()
+    }
+
+    /// The time until rivals that fill the pool free a worker: half a run of the quickest, since a running task is half
+    /// done on average.
+    fn wait_for_running(&self, rivals: &[&Self]) -> Duration {
+        if self.running > 0 || !self.is_pool_full(rivals) {
+            return Duration::ZERO;
+        }
+        let running = rivals.iter().filter(|rival| rival.running > 0);
+        running.map(|rival| rival.average / 2).min().unwrap_or_default()
     }
 
     /// The time for this queue's waiting tasks, and for those of its rivals that go first.

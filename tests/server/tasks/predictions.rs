@@ -103,6 +103,17 @@ fn a_queue_waits_for_the_turns_of_a_heavier_one() {
 }
 
 #[test]
+fn an_empty_queue_waits_only_once_other_queues_fill_the_pool() {
+    let group = Group::start(|builder| builder.add_queue(Queue::named("other").weight(3)));
+    let minutes = || group.runner.stats().expect("a reply").predicted_wait.as_secs() / 60;
+    group.add("other", 19, 19);
+    assert_eq!(minutes(), 0);
+    group.add("other", 50, 20);
+    // On average, a running task is half done.
+    assert_eq!(minutes(), 30);
+}
+
+#[test]
 fn under_strict_priority_a_queue_waits_for_all_urgent_tasks_at_their_own_average() {
     let group = Group::start(|builder| builder.add_queue(Queue::named("urgent").weight(2)).strict_priority());
     group.server.command(&["HSET", "g:urgent:history:g", "average", "1800000000 100"]);
