@@ -72,6 +72,12 @@ impl QueueLoad {
         self.share.and_then(|share| share.max_workers).unwrap_or(u32::MAX)
     }
 
+    /// The largest pool that serves it, if that has fewer workers than the leader has `decided`.
+    #[cfg(feature = "cli")]
+    pub(crate) fn largest_pool_below(&self, decided: u32) -> Option<u32> {
+        self.pools.values().copied().max().filter(|largest| (1..decided).contains(largest))
+    }
+
     /// Whether the other queue is a *rival*: each instance that serves this queue serves that one too.
     fn competes_with(&self, other: &Self) -> bool {
         let shares_instances = self.pools.keys().all(|id| other.pools.contains_key(id));

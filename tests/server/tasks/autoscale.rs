@@ -320,6 +320,19 @@ fn queue_stats_and_the_dashboard_show_the_decision_while_its_leader_leads() {
 }
 
 #[test]
+fn queue_stats_and_the_dashboard_say_when_no_instance_runs_the_decided_number() {
+    let server = Server::start();
+    let runner = scaling(&server.url(), 2..=32).max_workers(8).start().expect("it starts");
+    dispatch(&runner, "hang", 100);
+    let bound = "8 per instance (the leader asks for 32, up to max_workers)";
+    wait_until(|| {
+        let output = run(&mut queue(&server.url(), &["stats", "--group", "g"]));
+        String::from_utf8_lossy(&output.stdout).contains(bound)
+    });
+    Dashboard::start(&server.url(), None, &[]).shows("/queue?group=g&queue=queue", &[bound]);
+}
+
+#[test]
 fn invalid_options_are_refused_at_the_start() {
     let with = |min, max| scaling("redis://127.0.0.1:1", min..=max);
     for (builder, expected) in [

@@ -116,10 +116,11 @@ fn text(options: &QueueOptions, found: &Stats, decided: Option<u32>) -> Vec<Stri
         ("task", format!("{task}: {}, {average:.3} ms on average", counted(timing.count, "time")))
     });
     if let Some(workers) = decided {
-        fields.push((
-            "capacity",
-            format!("{} per instance, as the leader has decided", counted(workers, "worker")),
-        ));
+        let capacity = match found.load.largest_pool_below(workers) {
+            Some(pool) => format!("{pool} per instance (the leader asks for {workers}, up to max_workers)"),
+            None => format!("{} per instance, as the leader has decided", counted(workers, "worker")),
+        };
+        fields.push(("capacity", capacity));
     }
     fields.extend((found.outbox > 0).then(|| ("outbox", found.outbox.to_string())));
     fields.extend(timings);

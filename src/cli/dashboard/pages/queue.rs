@@ -25,6 +25,8 @@ struct QueuePage<'a> {
     problems: Vec<ProblemRow>,
     limited_wait: Option<Duration>,
     decided_workers: Option<u32>,
+    /// The largest pool, if no instance runs the decided number.
+    smaller_pool: Option<u32>,
     /// The slowest first.
     tasks: Vec<TaskHistory>,
     shows_day: bool,
@@ -63,12 +65,14 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let mut tasks = history.tasks;
     tasks.sort_by_key(|task| Reverse(task.average));
     let decided_workers = queue.client.decided_workers(&queue.stats);
+    let smaller_pool = decided_workers.and_then(|decided| queue.stats.load.largest_pool_below(decided));
     let page = QueuePage {
         frame,
         queue,
         problems,
         limited_wait,
         decided_workers,
+        smaller_pool,
         tasks,
         shows_day,
         charts,
