@@ -359,3 +359,31 @@ fn the_guides_program_logs_that_it_grows_and_shrinks() {
     };
     wait_until(|| program.stderr().lines().any(is_shrunk));
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_follower_warns_once_of_a_leader_without_autoscale_but_not_during_a_deploy() {
+    in_own_process(|| {
+        let logged = warnings();
+        let server = Server::start();
+        let mixed_group = |group| {
+            let builder = || TaskRunner::builder(server.url(), group).call_limit(CAP);
+            let leader = builder().start().expect("it starts");
+            wait_until(|| leader.is_leader());
+            let follower = || builder().autoscale(1..=4, TARGET).decide_every(TARGET / 2).start();
+            (leader, [follower().expect("it starts"), follower().expect("it starts")])
+        };
+        // This group starts first, so it would also warn first.
+        let (old, new) = mixed_group("deployed");
+        old.stop(CAP).expect("it stops");
+        have_workers(&[&new[0], &new[1]], &[1, 1]);
+        let _runners = mixed_group("mixed");
+
+        wait_until(|| logged.with("autoscale has no effect").len() >= 2);
+        // Each follower checks once a second.
+        std::thread::sleep(Duration::from_secs(2));
+        let warnings = logged.with("autoscale has no effect");
+        assert_eq!(warnings.len(), 2);
+        assert!(warnings.iter().all(|warning| warning.contains("mixed")), "{warnings:?}");
+    });
+}

@@ -18,6 +18,10 @@ use crate::runner::worker::instance::Instance;
 const READ_EVERY: Duration = Duration::from_secs(5);
 /// How often to check who leads. That takes no command.
 const CHECK_LEADER_EVERY: Duration = Duration::from_secs(1);
+/// How many decisions a leader may miss before an instance with `autoscale` warns. A deploy explains a few.
+const WARN_AFTER_DECISIONS: u32 = 12;
+/// However frequent the decisions, a new leader's first one can take this long to arrive.
+const WARN_AFTER_AT_LEAST: Duration = Duration::from_secs(15);
 
 /// What this instance knows about the capacity.
 #[derive(Default)]
@@ -27,6 +31,9 @@ pub(super) struct KnownCapacity {
     /// What the present Go leader has decided. Only `autoscale` reads it.
     from_go: Option<u32>,
     has_warned_of_excess: bool,
+    /// Since when another Rust instance has led without a decision.
+    undecided_since: Option<Instant>,
+    has_warned_of_leader: bool,
     thread_limit: ThreadLimit,
     registered_queues: usize,
 }
@@ -60,6 +67,7 @@ impl KnownCapacity {
                 self.from_go = None;
             }
         }
+        self.warn_of_undecided_leader(instance);
         self.apply(instance)?;
         Ok(Instant::now() + CHECK_LEADER_EVERY)
     }
@@ -116,6 +124,31 @@ impl KnownCapacity {
 
     fn decided(&self) -> Option<u32> {
         self.decision?.workers
+    }
+
+    /// Warns once if this instance has `autoscale`, and its leader keeps deciding nothing.
+    fn warn_of_undecided_leader(&mut self, instance: &Instance) {
+        if instance.settings.autoscale.is_none() || self.has_warned_of_leader {
+            return;
+        }
+        let is_undecided = self.decided().is_none() && !instance.elector.is_leader();
+        let rust_leader = instance.elector.status().leader.filter(|leader| leader.token.is_some());
+        let Some(leader) = rust_leader.filter(|_| is_undecided) else {
+            self.undecided_since = None;
+            return;
+        };
+
+        let since = self.undecided_since.get_or_insert_with(Instant::now);
+        if since.elapsed() >= WARN_AFTER_AT_LEAST.max(WARN_AFTER_DECISIONS * instance.settings.decide_every) {
+            self.has_warned_of_leader = true;
+            log::warn!(
+                "group {:?}: autoscale has no effect, and this instance stays at {}, because the leader {:?} does not \
+                 decide on a number; set autoscale on every instance",
+                instance.store.keys.group,
+                counted(instance.pool.target(), "worker"),
+                leader.id,
+            );
+        }
     }
 
     /// Warns once if a bound that the user has not set cuts a decision short.
