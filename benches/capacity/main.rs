@@ -1,6 +1,6 @@
 //! How well `autoscale` follows a load, and how true the predicted wait is.
 //!
-//! `cargo bench --bench capacity` takes about eight minutes. `-- --quick` leaves out the pools to compare with.
+//! `cargo bench --bench capacity` takes about ten minutes. `-- --quick` leaves out the pools to compare with.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -17,6 +17,7 @@ fn main() -> anyhow::Result<ExitCode> {
     report::setup(&Server::start());
     predictions::print()?;
     scaling::print_rate_limit()?;
+    scaling::print_flood()?;
     scaling::print_loads()?;
     Ok(report::verdict())
 }

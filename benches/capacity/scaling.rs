@@ -24,6 +24,8 @@ enum Sizing {
     Autoscale,
     /// The runners are replaced 30 s apart, each while it leads, from the middle of the load on.
     AutoscaleWithDeploy,
+    /// The target is ten times as long.
+    AutoscaleWithLongTarget,
     /// 1.5 times what the work needs on average.
     Fixed,
     /// A policy of `length × average / target`.
@@ -34,21 +36,34 @@ struct Outcome {
     late_percent: f64,
     /// The average pool, as a multiple of what the work needs.
     pool: f64,
+    /// How many decisions the last leader published while tasks arrived.
+    resizes: f64,
 }
 
 /// The six loads run side by side, each on its own server.
 pub(crate) fn print_loads() -> Result<()> {
-    let all = [Sizing::Autoscale, Sizing::AutoscaleWithDeploy, Sizing::Fixed, Sizing::Proportional];
+    let all = [
+        Sizing::Autoscale,
+        Sizing::AutoscaleWithDeploy,
+        Sizing::AutoscaleWithLongTarget,
+        Sizing::Fixed,
+        Sizing::Proportional,
+    ];
+    let mut steady_resizes = 0.0;
     for sizing in all.into_iter().filter(|sizing| sizing.is_autoscale() || !report::is_quick()) {
         let trials = Workload::ALL.map(|load| (load, thread::spawn(move || trial(load, sizing))));
-        report::header(&[&format!("{sizing:?}"), "% late", "pool ÷ need"]);
+        report::header(&[&format!("{sizing:?}"), "% late", "pool ÷ need", "resizes"]);
         for (load, trial) in trials {
-            let Outcome { late_percent, pool } = trial.join().expect("the trial does not panic")?;
+            let Outcome { late_percent, pool, resizes } = trial.join().expect("the trial does not panic")?;
             let cell =
                 |has_goal, most, value| if has_goal { Goal::AtMost(most).cell(value) } else { number(value) };
             let late = cell(sizing.is_autoscale(), 1.0, late_percent);
             let pool = cell(sizing.is_autoscale() && load != Workload::Bursts, 1.5, pool);
-            report::row(&format!("{load:?}"), [late, pool]);
+            if (sizing, load) == (Sizing::Autoscale, Workload::Steady) {
+                steady_resizes = resizes;
+            }
+            let is_calm = (sizing, load) == (Sizing::AutoscaleWithLongTarget, Workload::Steady);
+            report::row(&format!("{load:?}"), [late, pool, cell(is_calm, steady_resizes / 4.0, resizes)]);
         }
     }
     Ok(())
@@ -87,9 +102,49 @@ pub(crate) fn print_rate_limit() -> Result<()> {
     Ok(())
 }
 
+/// One runner gets 2,000 tasks of 1 ms each second, for 60 decisions.
+pub(crate) fn print_flood() -> Result<()> {
+    let on_one = flood(&["queue"])?;
+    let on_four = flood(&["queue", "second", "third", "fourth"])?;
+    report::header(&["average pool", "one queue", "four queues"]);
+    report::row("a flood of short tasks", [number(on_one), Goal::AtMost(1.5 * on_one).cell(on_four)]);
+    Ok(())
+}
+
+/// Returns the average pool.
+fn flood(queues: &[&str]) -> Result<f64> {
+    const ROUNDS: u32 = 1500;
+    const ROUND: Duration = Duration::from_millis(10);
+    const TASKS_PER_ROUND: usize = 20;
+    let server = Server::start();
+    let builder = Sizing::Autoscale
+        .builder(&server, 0.0)
+        .task("job", |context: &Context, (): ()| context.sleep(Duration::from_millis(1)));
+    let runner = queues[1..].iter().fold(builder, |builder, queue| builder.add_queue(*queue)).start()?;
+    let clients =
+        Result::<Vec<_>, _>::from_iter(queues.iter().map(|queue| runner.client().for_queue(queue)))?;
+
+    let began = Instant::now();
+    let mut workers = 0;
+    for round in 0..ROUNDS {
+        thread::sleep((ROUND * round).saturating_sub(began.elapsed()));
+        for client in &clients {
+            Result::<Vec<_>, _>::from_iter(
+                client.dispatch_many("job", vec![(); TASKS_PER_ROUND / queues.len()]),
+            )?;
+        }
+        workers += runner.activity().workers;
+    }
+    Ok(f64::from(workers) / f64::from(ROUNDS))
+}
+
 impl Sizing {
     fn is_autoscale(self) -> bool {
-        matches!(self, Self::Autoscale | Self::AutoscaleWithDeploy)
+        matches!(self, Self::Autoscale | Self::AutoscaleWithDeploy | Self::AutoscaleWithLongTarget)
+    }
+
+    fn target(self) -> Duration {
+        if self == Self::AutoscaleWithLongTarget { 10 * TARGET / SPEED } else { TARGET / SPEED }
     }
 
     /// `need` is how many workers the whole group needs on average.
@@ -98,7 +153,9 @@ impl Sizing {
             .decide_every(Duration::from_secs(5) / SPEED)
             .measure_every(Duration::from_secs(60) / SPEED);
         match self {
-            Self::Autoscale | Self::AutoscaleWithDeploy => builder.autoscale(1..=MAX_WORKERS, TARGET / SPEED),
+            Self::Autoscale | Self::AutoscaleWithDeploy | Self::AutoscaleWithLongTarget => {
+                builder.autoscale(1..=MAX_WORKERS, self.target())
+            }
             Self::Fixed => builder.workers((1.5 * need / f64::from(RUNNERS)).round() as u32),
             Self::Proportional => builder.max_workers(MAX_WORKERS).capacity(|load: &Load| {
                 let workers = load.length as f64 * load.average.div_duration_f64(TARGET / SPEED);
@@ -137,9 +194,14 @@ fn trial(load: Workload, sizing: Sizing) -> Result<Outcome> {
         producer.join().expect("the producer does not panic")
     })?;
 
+    let resizes = match sizing {
+        Sizing::Fixed => 0.0,
+        _ => server.command(&["HGET", "taskrunner:bench:capacity", "sequence"]).text().parse()?,
+    };
+
     // A task that has not started after this is late.
-    thread::sleep(TARGET / SPEED);
-    let in_time = waits.try_iter().filter(|wait| *wait <= TARGET / SPEED).count();
+    thread::sleep(sizing.target());
+    let in_time = waits.try_iter().filter(|wait| *wait <= sizing.target()).count();
     ensure!(in_time <= tasks.len(), "a task ran twice");
     if sizing.is_autoscale() {
         // An idle group returns to its minimum.
@@ -151,6 +213,7 @@ fn trial(load: Workload, sizing: Sizing) -> Result<Outcome> {
     Ok(Outcome {
         late_percent: 100.0 * (tasks.len() - in_time) as f64 / tasks.len() as f64,
         pool: pools.iter().sum::<f64>() / pools.len() as f64 / need,
+        resizes,
     })
 }
 
