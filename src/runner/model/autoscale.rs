@@ -86,7 +86,12 @@ impl Autoscaler {
     }
 
     pub(crate) fn decide(&mut self, seen: &Observation) -> Scaling {
-        let current = self.workers();
+        // Until the first decision, the instances run their configured pools.
+        let reported = seen.queues.iter().flat_map(|queue| queue.pools.values()).max();
+        let current = match reported {
+            Some(pool) if self.needs.is_empty() => *pool,
+            _ => self.workers(),
+        };
         let instances = InstanceLoad::all(&seen.queues, current);
         let busy = instances.iter().map(InstanceLoad::busy).sum();
         let run_time = self.run_time(seen, busy);

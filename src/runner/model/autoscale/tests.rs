@@ -193,3 +193,12 @@ fn an_unreadable_queue_keeps_the_earlier_pool_but_not_later_growth() {
     let readable = seen(&[queue(&["a"], 0, 0)], 0.0);
     assert_eq!([(); WINDOW].map(|()| rule.decide(&readable).workers)[WINDOW - 1], 1);
 }
+
+#[test]
+fn the_first_decision_keeps_the_busy_workers_of_the_configured_pool() {
+    for (busy, waiting, expected) in [(10, 12, 10), (0, 0, 2)] {
+        let mut rule = Autoscaler::new(Autoscale { workers: 2..=32, target_wait: HOUR }, None);
+        let queue = QueueLoad { pools: [("a".to_owned(), 10)].into(), ..queue(&[], busy, waiting) };
+        assert_eq!(rule.decide(&seen(&[queue], 0.0)).workers, expected);
+    }
+}
