@@ -185,13 +185,10 @@ impl GroupReading {
     }
 
     fn add_up(&self, readings: Vec<(&QueueStore, QueueReading)>, total: &mut GroupBacklog) {
-        let has_slowed_down = readings.iter().all(|(_, reading)| self.is_too_slow_for(reading));
         for (store, QueueReading { backlog, is_paused, averages, limits }) in readings {
             let average = match averages {
                 None => self.average,
                 Some(own) if self.purpose != Purpose::Measurement => own.usual,
-                // A queue's own averages lag by a few seconds, and lack the runs of Go instances.
-                Some(_) if has_slowed_down && backlog.running() > 0 => self.average,
                 Some(own) => own.recent,
             };
             let load = backlog.load(store, &self.registry, &self.instances, average);
@@ -199,15 +196,6 @@ impl GroupReading {
             total.length += if is_paused { 0 } else { backlog.length };
             total.is_estimate |= backlog.is_estimate;
             total.queues.push(QueueLoad { is_paused, limits, ..load });
-        }
-    }
-
-    /// Whether the group's last runs took too long to be this queue's usual ones. If that holds for all queues, tasks
-    /// have become slower. An empty queue that has had no runs cannot explain them either.
-    fn is_too_slow_for(&self, queue: &QueueReading) -> bool {
-        match queue.averages {
-            Some(own) => self.average > own.usual.max(own.recent).saturating_mul(2),
-            None => queue.backlog.length == 0,
         }
     }
 }

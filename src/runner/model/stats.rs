@@ -91,8 +91,9 @@ pub struct Stats {
     /// So it keeps growing when workers hang, are absent, or are busy with a more urgent queue. It is too high while an old
     /// backlog drains. If an instance is killed, the runs of its last second are missing from the average.
     ///
-    /// In a group with several queues, it follows slower or faster tasks sooner than `average` does: a new run outweighs all
-    /// that ended one [measurement's interval](crate::runner::Builder::measure_every) before it.
+    /// In a group with several queues, it follows a change of pace sooner than `average` does. If the last three rounds of
+    /// runs were all slower than `average`, or all ten times faster, the closest of them takes its place. A *round* is the runs
+    /// that went side by side, or ended within about 3 s.
     ///
     /// The workers of Go instances are estimated from the tasks that they hold, if tasks take at least 100 ms. If instances
     /// give a queue different weights or caps, those of the last instance to report count.

@@ -1,11 +1,11 @@
-//! The predicted wait follows tasks that get slower or faster.
+//! The predicted wait follows tasks that get slower or faster, but not a few unusual runs.
 
 use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use harness::{CAP, Server, eventually, wait_until};
-use taskrunner::runner::{Context, Measurement, TaskRunner};
+use taskrunner::runner::{Context, HistorySpan, Measurement, TaskRunner};
 
 use super::runner_at;
 
@@ -54,8 +54,34 @@ impl Group {
         })
     }
 
-    fn wait_for_history(&self) {
-        wait_until(|| self.server.command(&["HEXISTS", HISTORY, "average"]).int() == 1);
+    /// Runs these tasks, and waits until the history has them.
+    fn run(&self, tasks: usize, ms: u64) {
+        let expected = self.recorded_runs() + tasks as u64;
+        self.dispatch(tasks, ms);
+        wait_until(|| self.recorded_runs() == expected);
+    }
+
+    fn recorded_runs(&self) -> u64 {
+        let history = self.runner.client().history(HistorySpan::Hour).expect("a reply");
+        history.points.iter().filter_map(|point| point.succeeded).sum()
+    }
+
+    fn set_average(&self, ms: u64, runs: u64) {
+        self.server.command(&["HSET", HISTORY, "average", &format!("{} {runs}", ms * 1000)]);
+    }
+
+    /// Adds a backlog that never moves, and checks that the stats and a measurement predict it from `Stats::average`.
+    #[track_caller]
+    fn assert_predicts_from_average(&self) {
+        self.dispatch(2000, 600_000);
+        let measured = eventually(CAP, || {
+            self.measurements.try_iter().find(|found| found.length >= 2000).ok_or("no backlog")
+        });
+        let stats = self.runner.stats().expect("a reply");
+        let expected = stats.average * 900..stats.average * 1100;
+        for predicted in [stats.predicted_wait, measured.predicted_wait] {
+            assert!(expected.contains(&predicted), "{predicted:?} is not in {expected:?}");
+        }
     }
 
     fn predicted_seconds(&self) -> u64 {
@@ -70,30 +96,20 @@ fn with_one_queue_and_two(test: impl Fn(Group) + Sync) {
     });
 }
 
-/// Quick tasks are followed by a backlog that takes 400 s.
-fn slow_down(group: &Group) {
-    group.dispatch(200, 5);
-    group.measure(200);
-    group.wait_for_history();
-    group.dispatch(200, 4000);
-}
-
 #[test]
 #[ignore = "slow"]
-fn the_first_measurement_of_slower_tasks_reports_a_long_queue() {
+fn the_predictions_follow_slower_tasks() {
     with_one_queue_and_two(|group| {
-        slow_down(&group);
-        let found = group.measure(1);
-        assert!(found.predicted_wait.as_secs() > 300, "{found:?}");
+        // An idle queue with slow tasks must not hide the change.
+        group.server.command(&["HSET", "g:other:history:g", "average", "3600000000 100"]);
+        group.run(200, 5);
+        group.measure(200);
+
+        // These take 400 s. The average alone would stay below 100 s during these measurements.
+        group.dispatch(200, 4000);
+        let found = (0..14).map(|_| group.measure(1)).find(|found| found.predicted_wait.as_secs() > 300);
+        let found = found.expect("a measurement follows the change");
         assert!(group.long_queues.try_iter().any(|long| long == found));
-    });
-}
-
-#[test]
-#[ignore = "slow"]
-fn the_stats_follow_slower_tasks() {
-    with_one_queue_and_two(|group| {
-        slow_down(&group);
         wait_until(|| group.predicted_seconds() > 300);
     });
 }
@@ -103,12 +119,13 @@ fn the_stats_follow_slower_tasks() {
 fn the_predictions_follow_faster_tasks() {
     with_one_queue_and_two(|group| {
         // A hundred earlier runs took an hour each.
-        group.server.command(&["HSET", HISTORY, "average", "3600000000 100"]);
+        group.set_average(3_600_000, 100);
         group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "360000000", "job_count", "100"]);
         group.measure(100);
 
         // These take 100 s.
         group.dispatch(200, 1000);
+        group.measure(10);
         let is_right = |seconds| (50..300).contains(&seconds);
         wait_until(|| is_right(group.predicted_seconds()));
         wait_until(|| group.measurements.try_iter().any(|found| is_right(found.predicted_wait.as_secs())));
@@ -118,7 +135,7 @@ fn the_predictions_follow_faster_tasks() {
 #[test]
 fn slow_runs_of_another_queue_are_no_slowdown() {
     let group = Group::start(true);
-    group.server.command(&["HSET", HISTORY, "average", "5000 100"]);
+    group.set_average(5, 100);
     group.server.command(&["HSET", "g:other:history:g", "average", "3000000000 100"]);
     group.dispatch(200, 600_000);
     wait_until(|| group.runner.stats().expect("a reply").running > 0);
@@ -126,4 +143,60 @@ fn slow_runs_of_another_queue_are_no_slowdown() {
     group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "3600000", "job_count", "1"]);
     let found = group.measure(1);
     assert!(found.predicted_wait.as_secs() < 100, "{found:?}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_slow_run_is_no_slowdown() {
+    let group = Group::start(true);
+    group.set_average(110, 100);
+    group.run(2, 100);
+    group.run(2, 100);
+    group.run(1, 3000);
+    group.assert_predicts_from_average();
+}
+
+#[test]
+#[ignore = "slow"]
+fn one_quick_run_is_no_speedup() {
+    let group = Group::start(true);
+    group.set_average(20_000, 4);
+    group.run(1, 3000);
+    group.run(1, 5);
+    group.assert_predicts_from_average();
+}
+
+#[test]
+#[ignore = "slow"]
+fn slow_runs_side_by_side_are_no_slowdown() {
+    let group = Group::start(true);
+    for _ in 0..2 {
+        group.run(100, 10);
+        group.run(2, 3000);
+    }
+    group.assert_predicts_from_average();
+}
+
+#[test]
+#[ignore = "slow"]
+fn quick_runs_between_rare_slow_ones_are_no_speedup() {
+    let group = Group::start(true);
+    // One run in twenty takes 6 s.
+    group.set_average(400, 100);
+    for _ in 0..3 {
+        group.run(2, 100);
+    }
+    group.assert_predicts_from_average();
+}
+
+#[test]
+#[ignore = "slow"]
+fn runs_that_overlap_are_one_round_even_if_reported_apart() {
+    let group = Group::start(true);
+    group.set_average(10, 100);
+    group.run(1, 1000);
+    group.dispatch(1, 4000);
+    group.dispatch(1, 8000);
+    wait_until(|| group.recorded_runs() == 3);
+    group.assert_predicts_from_average();
 }

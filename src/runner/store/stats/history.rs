@@ -5,8 +5,8 @@
 //! - `hour:0` to `hour:59`, `day:0` to `day:143`: Rings with steps of one and ten minutes:
 //!   `<start in Unix s> <succeeded> <failed> [<depth>]`.
 //! - `average`: `<run time in µs> <weight>`.
-//! - `recent`: An average in which runs also lose weight with time:
-//!   `<Unix ms> <run time in µs> <weight> <the run time in average at that moment>`.
+//! - `rounds`: The run time in `average` when this was written, and then the last three rounds of runs, newest first and
+//!   comma-separated: `<first report in Unix ms> <runs> <total µs>`. `averages.lua` defines a round.
 //! - `task:<name>`: The last six ten-minute steps with runs, newest first and comma-separated:
 //!   `<start> <succeeded> <failed> <runs> <total µs> <longest success in µs> <last success in Unix s, or 0>`.
 //! - `expired:<name>`, `replaced:<name>`: The same steps for tasks that were dropped: `<start> <count>`.
@@ -23,7 +23,6 @@ use serde_json::json;
 
 use super::backlog::backlog_arguments;
 use super::stored_history::StoredHistory;
-use crate::base::millis;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{HistorySpan, OutcomeReport, QueueHistory, RunReport, TaskInfo, TaskState};
 use crate::runner::store::reply::{malformed, time_and_hash};
@@ -48,13 +47,11 @@ pub(crate) struct HistoryStore<'a> {
 
 impl HistoryStore<'_> {
     /// Adds the runs that have ended, by the name of their task, and replaces the host's runs in progress.
-    /// `measure_every` is how long a run counts for the recent average.
     pub(crate) fn record_runs(
         &mut self,
         ended: &[(&str, EndedRuns)],
         host: &str,
         running: &[RunReport],
-        measure_every: Duration,
     ) -> Result<(), Error> {
         let key = self.session.keys.history();
         let mut eval = RECORD_RUNS.eval(&[&key]);
@@ -62,7 +59,6 @@ impl HistoryStore<'_> {
         for (task, runs) in ended {
             eval.arg(task).arg(&runs.counts).arg(runs.longest).arg(json!(runs.outcomes).to_string());
         }
-        eval.arg(millis(measure_every).max(1));
 
         self.session
             .send(&key, &eval)

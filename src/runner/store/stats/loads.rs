@@ -41,7 +41,7 @@ pub(crate) struct QueueReading {
 pub(crate) struct Averages {
     /// Of about the last hundred runs, however old they are.
     pub(crate) usual: Duration,
-    /// Of the runs within about one measurement's interval before the latest. Predictions use this one.
+    /// The same, unless the latest runs show a change of pace; see `queue_average.lua`. Predictions use this one.
     pub(crate) recent: Duration,
 }
 

@@ -1,8 +1,25 @@
--- Returns the queue's own average run time and its recent one, in µs, if its history has them.
+-- Returns the queue's own average run time and the run time for predictions, in µs, if its history has them.
 -- KEYS: history.
 --#include "averages.lua"
 
 local history = KEYS[1]
 
-local average, recent = parse_averages(redis.pcall('HMGET', history, 'average', 'recent'))
-return average and {average.micros, recent.micros}
+-- Where a few runs are slow, most are faster than the average. So only a large factor shows that tasks have become faster.
+local MIN_SPEEDUP = 10
+
+-- The average, or the round that is closest to it if all are slower, or all are much faster.
+local function recent_run_time(average, rounds)
+  if #rounds < ROUNDS then return average end
+
+  local fastest, slowest = math.huge, 0
+  for _, round in ipairs(rounds) do
+    fastest = math.min(fastest, round.micros / round.runs)
+    slowest = math.max(slowest, round.micros / round.runs)
+  end
+  if fastest > average then return fastest end
+  if slowest * MIN_SPEEDUP < average then return slowest end
+  return average
+end
+
+local average, rounds = parse_averages(redis.pcall('HMGET', history, 'average', 'rounds'))
+return average and {average.micros, recent_run_time(average.micros, rounds)}

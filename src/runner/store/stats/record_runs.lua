@@ -2,7 +2,7 @@
 -- KEYS: history.
 -- ARGV: the host, and its long runs as a JSON list; then for each task its name, how many runs succeeded, how many failed,
 -- how many ended in any way, their total time in µs, how many tasks expired, the longest success in µs, and an
--- OutcomeReport as JSON; last, the interval of the measurements in ms.
+-- OutcomeReport as JSON.
 --#include "../../../lua/time.lua"
 --#include "averages.lua"
 --#include "history.lua"
@@ -11,17 +11,15 @@
 
 local history = KEYS[1]
 local host, running = ARGV[1], ARGV[2]
-local measure_every = ARGV[#ARGV]
 
 local now, MONTH = server_millis(), 32 * 86400000
 local second = math.floor(now / 1000)
 -- For how many ms a field is kept after its last change. A task's last runs tell how long it usually takes.
 local KEPT_FOR = {running = 60000, task = MONTH, streaks = MONTH, expired = 3600000, replaced = 3600000, keyless = KEYLESS_WAIT_MS}
--- In an average, all earlier runs weigh as much as this many at most.
+-- In the average, all earlier runs weigh as much as this many at most.
 local MAX_WEIGHT = 100
--- In the recent average, they keep this part of their weight over one interval of the measurements. Together they then weigh
--- less than one new run.
-local KEPT_WEIGHT = 0.002
+-- Somewhat less than the time between an instance's reports, so that more instances make hardly more rounds.
+local MIN_ROUND_MS = 2500
 
 -- Returns whether the task is new here.
 local function add_to_task(task)
@@ -50,25 +48,35 @@ local function delete_outdated()
   end
 end
 
-local function add_to_averages(runs, micros)
-  local function with_runs(earlier, kept)
-    local weight = earlier.weight * kept
-    return digits((earlier.micros * weight + micros) / (weight + runs)), math.min(weight + runs, MAX_WEIGHT)
+local function add_to_rounds(rounds, runs, micros)
+  local latest = rounds[1]
+  local run_ms = micros / runs / 1000
+  if latest and math.abs(now - latest.at) < math.max(run_ms, MIN_ROUND_MS) then
+    latest.runs = latest.runs + runs
+    latest.micros = latest.micros + micros
+  else
+    table.insert(rounds, 1, {at = now, runs = runs, micros = micros})
+    rounds[ROUNDS + 1] = nil
   end
+end
 
-  local average, recent = parse_averages(redis.call('HMGET', history, 'average', 'recent'))
+local function add_to_averages(runs, micros)
+  local average, rounds = parse_averages(redis.call('HMGET', history, 'average', 'rounds'))
   average = average or {micros = 0, weight = 0}
-  recent = recent or average
-  local intervals = math.abs(now - (recent.at or now)) / measure_every
+  local weight = average.weight + runs
+  local run_time = digits((average.micros * average.weight + micros) / weight)
+  add_to_rounds(rounds, runs, micros)
 
-  local average_micros, average_weight = with_runs(average, 1)
-  local recent_micros, recent_weight = with_runs(recent, KEPT_WEIGHT ^ intervals)
-  redis.call('HSET', history, 'average', average_micros .. ' ' .. digits(average_weight),
-    'recent', string.format('%.0f %s %.2f %s', now, recent_micros, recent_weight, average_micros))
+  local parts = {run_time}
+  for _, round in ipairs(rounds) do
+    table.insert(parts, string.format('%.0f %.0f %.0f', round.at, round.runs, round.micros))
+  end
+  redis.call('HSET', history, 'average', run_time .. ' ' .. digits(math.min(weight, MAX_WEIGHT)),
+    'rounds', table.concat(parts, ','))
 end
 
 local tasks, totals = {}, {0, 0, 0, 0}
-for i = 3, #ARGV - 1, 8 do
+for i = 3, #ARGV, 8 do
   local counts = {}
   for j = 1, 4 do
     counts[j] = tonumber(ARGV[i + j])

@@ -40,8 +40,7 @@ pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnectio
         if ended.is_empty() && running.is_empty() && !had_running {
             return Ok(());
         }
-        let measure_every = instance.settings.measure_every;
-        queue.store.session(connection).history().record_runs(ended, &instance.host, &running, measure_every)
+        queue.store.session(connection).history().record_runs(ended, &instance.host, &running)
     })
 }
 
