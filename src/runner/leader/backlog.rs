@@ -26,9 +26,21 @@ pub(super) struct GroupBacklog {
     pub(super) instances: u32,
     pub(super) workers: u32,
     pub(super) queues: Vec<QueueLoad>,
+    /// The longest average run time of a queue that has had runs or has tasks.
+    slowest_average: Duration,
 }
 
 impl GroupBacklog {
+    /// If the group's latest runs took over twice as long as is usual in any queue, tasks have become slower. The queues'
+    /// own averages show that only some runs later, so this run time replaces them where tasks are running.
+    pub(super) fn allow_for_slowdown(&mut self, latest_run_time: Duration) {
+        if latest_run_time > self.slowest_average.saturating_mul(2) {
+            for queue in self.queues.iter_mut().filter(|queue| queue.running > 0) {
+                queue.average = latest_run_time;
+            }
+        }
+    }
+
     /// The wait of the slowest queue, or of all waiting tasks on all workers if that is longer.
     pub(super) fn predicted_wait(&self) -> Duration {
         let workers = u64::from(self.workers) + self.queues.iter().map(|queue| queue.held_by_go).sum::<u64>();
@@ -193,6 +205,10 @@ impl GroupReading {
             };
             let load = backlog.load(store, &self.registry, &self.instances, average);
 
+            if averages.is_some() || backlog.length > 0 {
+                let usual = averages.map_or(average, |own| own.usual);
+                total.slowest_average = total.slowest_average.max(usual).max(average);
+            }
             total.length += if is_paused { 0 } else { backlog.length };
             total.is_estimate |= backlog.is_estimate;
             total.queues.push(QueueLoad { is_paused, limits, ..load });

@@ -153,6 +153,8 @@ pub struct Measurement {
     pub workers: u32,
     /// The longest [predicted wait](Stats::predicted_wait) among the queues, or the time for all their waiting tasks on
     /// all workers if that is longer. Paused queues count too.
+    ///
+    /// If the latest runs, at least two, took over twice as long as is usual in any queue, it predicts from those at once.
     pub predicted_wait: Duration,
 }
 

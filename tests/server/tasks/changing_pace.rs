@@ -98,6 +98,21 @@ fn with_one_queue_and_two(test: impl Fn(Group) + Sync) {
 
 #[test]
 #[ignore = "slow"]
+fn the_first_measurement_of_two_slower_runs_reports_a_long_queue() {
+    with_one_queue_and_two(|group| {
+        group.run(200, 5);
+        group.measure(200);
+
+        // The 78 that are left then take 156 s.
+        group.dispatch(80, 4000);
+        let found = group.measure(2);
+        assert!(found.predicted_wait.as_secs() > 130, "{found:?}");
+        wait_until(|| group.long_queues.try_iter().any(|long| long == found));
+    });
+}
+
+#[test]
+#[ignore = "slow"]
 fn the_predictions_follow_slower_tasks() {
     with_one_queue_and_two(|group| {
         // An idle queue with slow tasks must not hide the change.
@@ -140,8 +155,8 @@ fn slow_runs_of_another_queue_are_no_slowdown() {
     group.dispatch(200, 600_000);
     wait_until(|| group.runner.stats().expect("a reply").running > 0);
 
-    group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "3600000", "job_count", "1"]);
-    let found = group.measure(1);
+    group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "7200000", "job_count", "2"]);
+    let found = group.measure(2);
     assert!(found.predicted_wait.as_secs() < 100, "{found:?}");
 }
 
@@ -149,10 +164,12 @@ fn slow_runs_of_another_queue_are_no_slowdown() {
 #[ignore = "slow"]
 fn one_slow_run_is_no_slowdown() {
     let group = Group::start(true);
-    group.set_average(110, 100);
+    group.set_average(300, 100);
     group.run(2, 100);
     group.run(2, 100);
+    group.measure(4);
     group.run(1, 3000);
+    group.measure(1);
     group.assert_predicts_from_average();
 }
 
@@ -168,12 +185,15 @@ fn one_quick_run_is_no_speedup() {
 
 #[test]
 #[ignore = "slow"]
-fn slow_runs_side_by_side_are_no_slowdown() {
+fn slow_runs_side_by_side_are_no_slowdown_once_quick_ones_follow() {
     let group = Group::start(true);
     for _ in 0..2 {
         group.run(100, 10);
         group.run(2, 3000);
     }
+    group.measure(204);
+    group.run(2, 10);
+    group.measure(2);
     group.assert_predicts_from_average();
 }
 
@@ -198,5 +218,7 @@ fn runs_that_overlap_are_one_round_even_if_reported_apart() {
     group.dispatch(1, 4000);
     group.dispatch(1, 8000);
     wait_until(|| group.recorded_runs() == 3);
-    group.assert_predicts_from_average();
+    group.dispatch(2000, 600_000);
+    let stats = group.runner.stats().expect("a reply");
+    assert!(stats.predicted_wait < stats.average * 1100, "{stats:?}");
 }
