@@ -447,6 +447,7 @@ impl Elector {
     /// - Why the lease could not be released. It expires within ttl.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
     pub fn step_down(&self, pause: Duration) -> Result<(), Error> {
+        self.stopper.note_kept();
         self.step_down_after(None, pause)
     }
 

@@ -416,7 +416,8 @@ impl Builder {
     /// highest need of the last twelve decisions, so by default it grows within 5 s and shrinks after a minute. No task is
     /// interrupted. For a target below 10 s, set [`decide_every`](Self::decide_every) to half of it.
     ///
-    /// The pool grows only if the present one would take half the target or more. A backlog can take it to its maximum, so
+    /// The pool grows only if the present one would take half the target or more, or to keep a worker free beside capped queues.
+    /// A backlog can take it to its maximum, so
     /// choose one that your database and other services can bear.
     ///
     /// Set it on every instance, since any of them can lead. Until a leader decides, an instance runs

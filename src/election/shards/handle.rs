@@ -168,6 +168,7 @@ impl Shards {
     /// - [`Permanent`](ErrorKind::Permanent) if the name is invalid.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if this instance has ended.
     pub fn add(&self, shard: &str) -> Result<bool, Error> {
+        self.stopper.note_kept();
         check_name(shard)?;
         // The lock keeps the commands in the order of the changes. Sending never waits.
         let mut names = locked(&self.names);

@@ -17,6 +17,8 @@ use super::wait::QueueLoad;
 
 /// For how many decisions a need counts.
 const WINDOW: usize = 12;
+/// For how many decisions an unreadable queue keeps its workers. It may stay unreadable for good.
+const UNREADABLE_WINDOW: usize = 10 * WINDOW;
 /// Fractions that add up to a whole worker may miss it by this much.
 const ROUNDING_ERROR: f64 = 1e-9;
 
@@ -71,6 +73,8 @@ pub(crate) struct Autoscaler {
     no_end_for: Duration,
     /// The decision when all queues could last be read. An unreadable queue may still need that many workers.
     last_informed: u32,
+    /// How many decisions there have been since.
+    uninformed_decisions: usize,
 }
 
 impl Autoscaler {
@@ -82,6 +86,7 @@ impl Autoscaler {
             shortfalls: 0,
             no_end_for: Duration::ZERO,
             last_informed: inherited.unwrap_or(0),
+            uninformed_decisions: 0,
         }
     }
 
@@ -106,7 +111,9 @@ impl Autoscaler {
         // All instances get one number, so the highest need counts.
         let range_end = *self.options.workers.end();
         let maximum = seen.max_workers.unwrap_or(range_end);
-        let mut highest = if seen.is_incomplete { self.last_informed } else { 0 };
+        self.uninformed_decisions = if seen.is_incomplete { self.uninformed_decisions + 1 } else { 0 };
+        let keeps_workers = (1..=UNREADABLE_WINDOW).contains(&self.uninformed_decisions);
+        let mut highest = if keeps_workers { self.last_informed } else { 0 };
         let mut is_short = false;
         for instance in &instances {
             let need = instance.need(&pace, current);
@@ -324,21 +331,35 @@ impl<'a> Demand<'a> {
 
     /// How many workers it needs besides the busy ones.
     fn further_workers(&self, pace: &Pace<'_>) -> f64 {
-        // No task needs more than one worker.
-        let per_task = (self.run_time(pace) / pace.within).min(1.0);
+        // No task needs more than one worker. It gets one if no run has ended, and the next decision would come too late.
+        let is_last_chance =
+            pace.busy_without_end > 0.0 && self.waited() + pace.interval >= 2.0 * pace.within;
+        let per_task = if is_last_chance { 1.0 } else { (self.run_time(pace) / pace.within).min(1.0) };
         let for_limit = |limit: &LimitInfo| {
             let tasks = limit.limited as f64 + self.unstarted(limit);
             (tasks * per_task).min(self.workers_to_reach(limit, pace)) / self.instances
         };
         // The admitted tasks are in both numbers, so these do not add up.
         let for_limits: f64 = self.queue.limits.iter().map(for_limit).sum();
-        (self.waiting() * per_task).max(for_limits).min(self.room())
+        // Once the target is missed, the other instances may be unable to take their part.
+        let parts = if self.waited() > 2.0 * pace.within { self.instances } else { 1.0 };
+        (parts * self.waiting() * per_task).max(for_limits).min(self.room())
     }
 
     /// The tasks behind limits that more workers would speed up. The queue's length does not show them.
     fn held_back(&self, pace: &Pace<'_>) -> f64 {
         let unreached = self.queue.limits.iter().filter(|limit| self.workers_to_reach(limit, pace) > 0.0);
-        unreached.map(|limit| limit.limited as f64 / self.instances).sum()
+        // Only those count that a rate would admit within the target.
+        let admissible =
+            |limit: &LimitInfo| self.total_rate(limit).map_or(f64::INFINITY, |rate| rate * 2.0 * pace.within);
+        unreached.map(|limit| (limit.limited as f64).min(admissible(limit)) / self.instances).sum()
+    }
+
+    /// How many tasks a rate limit admits per second, for all keys that wait. `None` for a concurrency limit.
+    fn total_rate(&self, limit: &LimitInfo) -> Option<f64> {
+        // Each key admits one burst, and then waits for it to start.
+        let keys = (self.unstarted(limit) / f64::from(limit.burst?.max(1))).ceil().max(1.0);
+        Some(keys * f64::from(limit.count) / limit.period?.as_secs_f64())
     }
 
     /// How many tasks that this limit has admitted may be waiting for a worker, in the whole group.
@@ -348,7 +369,7 @@ impl<'a> Demand<'a> {
 
     /// How many workers the whole group lacks to run as many tasks as this limit allows.
     fn workers_to_reach(&self, limit: &LimitInfo, pace: &Pace<'_>) -> f64 {
-        let Some((period, burst)) = limit.period.zip(limit.burst) else {
+        let Some((period, total_rate)) = limit.period.zip(self.total_rate(limit)) else {
             // Each permit of a concurrency limit can keep one worker busy.
             return self.unstarted(limit);
         };
@@ -358,12 +379,10 @@ impl<'a> Demand<'a> {
         if !self.is_pool_full && self.waited() < 1.0 / rate {
             return 0.0;
         }
-        // Each key admits one burst, and then waits for it to start.
-        let keys = (self.unstarted(limit) / f64::from(burst.max(1))).ceil().max(1.0);
         let achieved = pace.throughput.get(&limit.task).unwrap_or(&0.0);
         // Starts that a rate has missed cannot be made up later, so the higher estimate counts.
         let run_time = self.run_time(pace).max(pace.busy_without_end);
-        (keys * rate - achieved).max(0.0) * run_time.min(pace.within)
+        (total_rate - achieved).max(0.0) * run_time.min(pace.within)
     }
 }
 

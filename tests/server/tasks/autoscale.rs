@@ -324,7 +324,7 @@ fn queue_stats_and_the_dashboard_say_when_no_instance_runs_the_decided_number() 
     let server = Server::start();
     let runner = scaling(&server.url(), 2..=32).max_workers(8).start().expect("it starts");
     dispatch(&runner, "hang", 100);
-    let bound = "8 per instance (the leader asks for 32, up to max_workers)";
+    let bound = "8 per instance (the leader asks for 32, if max_workers allows)";
     wait_until(|| {
         let output = run(&mut queue(&server.url(), &["stats", "--group", "g"]));
         String::from_utf8_lossy(&output.stdout).contains(bound)

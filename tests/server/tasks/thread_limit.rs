@@ -68,7 +68,6 @@ fn takes_over_after_a_refusal(sizing: fn(Builder) -> Builder) {
     wait_until(|| runner.stats().is_ok_and(|stats| stats.length == 301));
     runner.stop(CAP).expect("it stops");
     assert!(refusal.contains("limit on threads"), "{refusal}");
-    assert_eq!(refusals.try_iter().filter(|later| later.contains("limit on threads")).count(), 0);
 }
 
 #[test]
@@ -101,14 +100,35 @@ fn a_pool_that_grows_by_single_busy_workers_never_takes_the_last_thread() {
 
 #[test]
 #[ignore = "slow"]
-fn the_pool_grows_again_once_the_limit_is_lifted() {
+fn the_limit_is_named_once_and_the_pool_grows_when_it_is_lifted() {
     in_own_process_with_large_stacks(|| {
         let server = Server::start();
         let limit = getrlimit(Resource::As);
         let (runner, refusals) = start_limited(worker_per_task(small_pool(&server.url())));
         dispatch(&runner, 100);
         refusals.recv_timeout(CAP).expect("a refusal");
+        // The second attempt gets further, and is refused too.
+        let first = runner.activity().workers;
+        setrlimit(Resource::As, limit).expect("the limit can be raised again");
+        leave_room_for_threads(ROOM);
+        wait_until(|| runner.activity().workers > first);
+
         setrlimit(Resource::As, limit).expect("the limit can be raised again");
         have_workers(&[&runner], &[100]);
+        assert_eq!(refusals.try_iter().filter(|later| later.contains("limit on threads")).count(), 0);
+    });
+}
+
+#[test]
+fn a_refusal_takes_none_of_the_configured_workers() {
+    in_own_process_with_large_stacks(|| {
+        let server = Server::start();
+        let builder = small_pool(&server.url()).workers(10).capacity(|load| 10 + load.length as u32);
+        let (runner, refusals) = start_limited(builder);
+        wait_until(|| server.command(&["EXISTS", "taskrunner:g:capacity"]).int() == 1);
+        leave_room_for_threads(0);
+        dispatch(&runner, 20);
+        let refusal = refusals.recv_timeout(CAP).expect("a refusal");
+        assert!(refusal.contains("runs 10 workers"), "{refusal}");
     });
 }

@@ -117,7 +117,9 @@ fn text(options: &QueueOptions, found: &Stats, decided: Option<u32>) -> Vec<Stri
     });
     if let Some(workers) = decided {
         let capacity = match found.load.largest_pool_below(workers) {
-            Some(pool) => format!("{pool} per instance (the leader asks for {workers}, up to max_workers)"),
+            Some(pool) => {
+                format!("{pool} per instance (the leader asks for {workers}, if max_workers allows)")
+            }
             None => format!("{} per instance, as the leader has decided", counted(workers, "worker")),
         };
         fields.push(("capacity", capacity));

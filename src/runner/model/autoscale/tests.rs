@@ -202,3 +202,33 @@ fn the_first_decision_keeps_the_busy_workers_of_the_configured_pool() {
         assert_eq!(rule.decide(&seen(&[queue], 0.0)).workers, expected);
     }
 }
+
+#[test]
+fn a_queue_that_stays_unreadable_loses_its_workers_in_the_end() {
+    let mut rule = autoscaler(100);
+    let incomplete = Observation { is_incomplete: true, ..seen(&[queue(&["a"], 0, 0)], 0.0) };
+    assert_eq!((1..1000).find(|_| rule.decide(&incomplete).workers == 1), Some(UNREADABLE_WINDOW + WINDOW));
+}
+
+#[test]
+fn after_a_missed_target_one_instance_could_start_all_waiting_tasks() {
+    // Three of the four instances have only two workers.
+    let late = QueueLoad { waited: 2 * TARGET, ..queue(&["a", "b", "c", "d"], 10, 40) };
+    assert_eq!(after_four(&[late], 0.0), 44);
+}
+
+#[test]
+fn tasks_behind_a_slow_rate_do_not_make_a_harmless_backlog_late() {
+    // One task in five minutes.
+    let limit = LimitInfo::parse("report\t4", "1 300000000 1", 10_000, 0, SystemTime::UNIX_EPOCH);
+    let queue = QueueLoad { limits: vec![limit.expect("a limit")], ..queue(&["a"], 2, 45) };
+    assert_eq!(with_target(HOUR, 2).decide(&seen(&[queue], 1.0)).workers, 2);
+}
+
+#[test]
+fn tasks_of_unknown_length_get_a_worker_each_before_they_miss_the_target() {
+    for (waited, expected) in [(5, 46), (10, 58)] {
+        let queue = QueueLoad { waited: Duration::from_secs(waited), ..queue(&["a"], 3, 55) };
+        assert_eq!(with_target(Duration::from_secs(13), 3).decide(&seen(&[queue], 0.0)).workers, expected);
+    }
+}

@@ -215,6 +215,12 @@ impl Pool {
         self.lock().target
     }
 
+    /// How many workers there are, without substitutes. This includes the surplus.
+    pub(crate) fn regular_threads(&self) -> u32 {
+        let state = self.lock();
+        state.workers.saturating_sub(state.substitutes)
+    }
+
     /// How many workers there are, including substitutes.
     pub(crate) fn threads(&self) -> usize {
         self.lock().workers as usize

@@ -107,7 +107,7 @@ impl KnownCapacity {
         if workers == instance.pool.target() || instance.stopping.is_set() {
             return Ok(());
         }
-        log::debug!("this instance now runs {}", counted(workers, "worker"));
+        log::debug!("this instance resizes its pool to {}", counted(workers, "worker"));
         self.thread_limit.resize(instance, workers, self.registered_queues.max(instance.queues.len()))
     }
 

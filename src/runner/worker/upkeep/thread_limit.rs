@@ -52,15 +52,21 @@ impl ThreadLimit {
         if wanted <= instance.pool.target() {
             return resize_pool(instance, wanted);
         }
-        let spare = (SPARE_THREADS + queues).min(MAX_SPARE_THREADS);
+        // A leader already runs its threads for the queues.
+        let for_leading = if instance.elector.is_leader() { 0 } else { queues };
+        let spare = (SPARE_THREADS + for_leading).min(MAX_SPARE_THREADS);
         let Err(Shortage { error, missing_spares }) = grow(instance, wanted, spare) else { return Ok(()) };
         if error.kind() != ErrorKind::System {
             return Err(error);
         }
 
         // Workers that were given back earlier may still be busy, so this counts from the threads and not from the target.
-        let fitting = instance.pool.threads().saturating_sub(missing_spares) as u32;
-        let workers = fitting.min(instance.pool.target()).max(instance.settings.min_workers());
+        let fitting = instance.pool.regular_threads().saturating_sub(missing_spares as u32);
+        // The configured workers would run without any decision, so they are never given back.
+        let workers = fitting
+            .max(instance.settings.workers)
+            .min(instance.pool.target())
+            .max(instance.settings.min_workers());
         let earlier = self.last_refusal.replace(Refusal { at: Instant::now(), workers });
         if earlier.is_none() {
             let what = format!(
