@@ -16,7 +16,7 @@ impl Leadership {
     /// returns. The pauses in between grow from 2 ms to 100 ms. `interrupt` never runs after this method has returned.
     ///
     /// The inner result is that of `call`. **A success is always returned**, even after the term, since it may hold a
-    /// message that was just taken.
+    /// message that was just taken. But after a `shutdown`, `read_line` and `read_to_end` succeed with partial data.
     ///
     /// - Waiting here is no sign of life to a [`heartbeat`](crate::election::Builder::heartbeat).
     /// - This method waits for a running `interrupt`, so give its I/O a timeout. One that takes over a second is logged

@@ -18,7 +18,7 @@ use crate::redis::wire::stream::Closer;
 /// How long a Sentinel fails or disagrees before the log names it. A restart or a failover takes less.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
-const DISAGREEMENT_ADVICE: &str = "unless a failover is under way, shut down the outdated Sentinel and its server, or point both at the real primary";
+const DISAGREEMENT_ADVICE: &str = "unless a failover is under way, point the outdated Sentinel and its server at the real primary, or shut both down and update the URL";
 
 /// The Sentinels that watch one primary. All connections of one endpoint share them.
 #[derive(Debug)]
