@@ -26,18 +26,20 @@ pub(super) struct GroupBacklog {
     pub(super) instances: u32,
     pub(super) workers: u32,
     pub(super) queues: Vec<QueueLoad>,
-    /// The longest average run time of a queue that has had runs or has tasks.
+    /// The longest average run time of a queue that has had runs or is running tasks.
     slowest_average: Duration,
 }
 
 impl GroupBacklog {
-    /// If the group's latest runs took over twice as long as is usual in any queue, tasks have become slower. The queues'
-    /// own averages show that only some runs later, so this run time replaces them where tasks are running.
+    /// If the group's latest runs took over twice as long as is usual in any queue, tasks have become slower. A queue's
+    /// own average shows that only some runs later, so this run time replaces it. If several queues are running tasks,
+    /// we cannot tell whose are slow.
     pub(super) fn allow_for_slowdown(&mut self, latest_run_time: Duration) {
-        if latest_run_time > self.slowest_average.saturating_mul(2) {
-            for queue in self.queues.iter_mut().filter(|queue| queue.running > 0) {
-                queue.average = latest_run_time;
-            }
+        let mut running = self.queues.iter_mut().filter(|queue| queue.running > 0);
+        if let (Some(queue), None) = (running.next(), running.next())
+            && latest_run_time > self.slowest_average.saturating_mul(2)
+        {
+            queue.average = latest_run_time;
         }
     }
 
@@ -205,7 +207,7 @@ impl GroupReading {
             };
             let load = backlog.load(store, &self.registry, &self.instances, average);
 
-            if averages.is_some() || backlog.length > 0 {
+            if averages.is_some() || load.running > 0 {
                 let usual = averages.map_or(average, |own| own.usual);
                 total.slowest_average = total.slowest_average.max(usual).max(average);
             }

@@ -134,6 +134,10 @@ impl CollectedTimings {
     ) -> Result<(), Error> {
         let average = self.average(term)?;
         let mut backlog = self.backlog.read(term, average, Purpose::Measurement)?;
+        if backlog.length == 0 {
+            // These runs say nothing about the next backlog.
+            self.confirmed_average = Duration::ZERO;
+        }
         backlog.allow_for_slowdown(self.confirmed_average);
         let measurement = Measurement {
             predicted_wait: backlog.predicted_wait(),

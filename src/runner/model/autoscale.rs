@@ -220,12 +220,13 @@ impl<'a> InstanceLoad<'a> {
     /// Its busy workers and the further ones, but no more than the `current` decision while that is fast enough.
     fn need(&self, pace: &Pace<'_>, current: u32) -> u32 {
         // A long wait beside seemingly idle workers shows that the tasks are not divided evenly: another instance is dead or
-        // has a lower maximum, and this one is full.
-        let is_overdue = |demand: &Demand<'_>| {
-            demand.startable() > 0.0 && demand.queue.cap() > current && demand.waited() > pace.within
-        };
+        // has a lower maximum, and this one is full. Its part is then too small, so a missed target doubles the pool.
+        let could_grow = |demand: &&Demand<'_>| demand.startable() > 0.0 && demand.queue.cap() > current;
+        let waited = self.demands.iter().filter(could_grow).map(Demand::waited).fold(0.0, f64::max);
         let mut busy = self.busy();
-        if self.demands.iter().any(is_overdue) {
+        if waited > 2.0 * pace.within {
+            busy = busy.max(2.0 * f64::from(current));
+        } else if waited > pace.within {
             busy = busy.max(current.into());
         }
 
@@ -341,9 +342,7 @@ impl<'a> Demand<'a> {
         };
         // The admitted tasks are in both numbers, so these do not add up.
         let for_limits: f64 = self.queue.limits.iter().map(for_limit).sum();
-        // Once the target is missed, the other instances may be unable to take their part.
-        let parts = if self.waited() > 2.0 * pace.within { self.instances } else { 1.0 };
-        (parts * self.waiting() * per_task).max(for_limits).min(self.room())
+        (self.waiting() * per_task).max(for_limits).min(self.room())
     }
 
     /// The tasks behind limits that more workers would speed up. The queue's length does not show them.

@@ -155,7 +155,8 @@ pub struct Measurement {
     /// The longest [predicted wait](Stats::predicted_wait) among the queues, or the time for all their waiting tasks on
     /// all workers if that is longer. Paused queues count too.
     ///
-    /// If the latest runs, at least two, took over twice as long as is usual in any queue, it predicts from those at once.
+    /// While only one queue is running tasks, it follows a slowdown at once. That takes at least two runs, whose average is
+    /// over twice that of any queue.
     pub predicted_wait: Duration,
 }
 

@@ -162,7 +162,7 @@ fn slow_runs_of_another_queue_are_no_slowdown() {
 
 #[test]
 #[ignore = "slow"]
-fn one_slow_run_is_no_slowdown() {
+fn a_lone_slow_run_is_no_slowdown() {
     let group = Group::start(true);
     group.set_average(300, 100);
     group.run(2, 100);

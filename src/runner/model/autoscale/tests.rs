@@ -211,10 +211,10 @@ fn a_queue_that_stays_unreadable_loses_its_workers_in_the_end() {
 }
 
 #[test]
-fn after_a_missed_target_one_instance_could_start_all_waiting_tasks() {
-    // Three of the four instances have only two workers.
+fn a_missed_target_doubles_the_pool_however_many_instances_there_are() {
+    // Twice the four, and a worker for each of its ten waiting tasks.
     let late = QueueLoad { waited: 2 * TARGET, ..queue(&["a", "b", "c", "d"], 10, 40) };
-    assert_eq!(after_four(&[late], 0.0), 44);
+    assert_eq!(after_four(&[late], 0.0), 18);
 }
 
 #[test]

@@ -90,6 +90,15 @@ struct Shortage {
 
 /// Starts `spare` idle threads, grows the pool as far as it can, and ends them again.
 fn grow(instance: &Arc<Instance>, wanted: u32, spare: usize) -> Result<(), Shortage> {
+    // The configured workers need no spare threads, as at the start.
+    let configured = wanted.min(instance.settings.workers);
+    if configured > instance.pool.target() {
+        resize_pool(instance, configured).map_err(|error| Shortage { error, missing_spares: spare })?;
+    }
+    if configured == wanted {
+        return Ok(());
+    }
+
     let (release, released) = bounded::<()>(0);
     let mut spares = Vec::new();
     let result = loop {
