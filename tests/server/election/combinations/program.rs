@@ -243,7 +243,7 @@ impl Callbacks {
             Way::Spawn => leadership.spawn(move |leadership| job.run(&leadership)),
             // The chores never block, so that takes a job beside them.
             Way::Runner if job.blocked_calls.is_some() => {
-                leadership.spawn(move |leadership| job.run(&leadership))
+                leadership.spawn(move |leadership| job.run(&leadership));
             }
             Way::Callbacks => self.threads.0.send(job.on_a_thread(leadership)).expect("it has both ends"),
             _ => {}
