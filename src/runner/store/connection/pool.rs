@@ -71,6 +71,8 @@ pub(crate) struct Loan<'a> {
 /// Counts a borrower until it is dropped.
 struct LoanPermit<'a> {
     pool: &'a ConnectionPool,
+    /// The pool's state in this process. Finding it takes a system call, so a loan does that once.
+    connections: &'a Mutex<Connections>,
     borrower: Borrower,
 }
 
@@ -102,10 +104,11 @@ impl ConnectionPool {
         stop: &StopSignal,
         end: Instant,
     ) -> Result<Loan<'_>, CallError> {
+        let connections = self.state.get();
         // During an outage, a runner's call fails here with the shared error. A client's caller does not try again by
         // itself, so it always gets an attempt of its own.
         if matches!(borrower, Borrower::Runner) {
-            self.lock().permit_attempt()?;
+            locked(connections).permit_attempt()?;
         }
 
         // Wait for only 3/4 of the time: a command that is sent at the last moment would time out with an unknown outcome.
@@ -113,14 +116,14 @@ impl ConnectionPool {
         let last_start = now + end.saturating_duration_since(now) / 4 * 3;
         // Why an additional connection last failed to open. It is the error if no other becomes free in time.
         let mut refusal = None;
-        while let Some(mut state) = self.wait_for_turn(borrower, limit, stop, last_start) {
+        while let Some(mut state) = Self::wait_for_turn(connections, borrower, limit, stop, last_start) {
             // Count the loan under the lock, and then release that, since opening can block. Dropping `permit` undoes the
             // count.
             let idle = state.idle.pop().map(|(connection, _)| connection);
             let is_additional = state.is_any_lent();
             state.lent[borrower as usize] += 1;
             wake_next(state);
-            let permit = LoanPermit { pool: self, borrower };
+            let permit = LoanPermit { pool: self, connections, borrower };
             match self.open(idle, is_additional, stop, end) {
                 Ok(connection) => return Ok(Loan { connection, permit }),
                 // There is no other connection to wait for, or no time to wait.
@@ -128,7 +131,7 @@ impl ConnectionPool {
                 // The server may be at `maxclients`, while the open connections work. So wait in line again for one of them.
                 Err(error) => {
                     let failed_at = Instant::now();
-                    self.lock().refused_at = Some(failed_at);
+                    locked(connections).refused_at = Some(failed_at);
                     refusal = Some(error);
                 }
             }
@@ -183,14 +186,14 @@ impl ConnectionPool {
 
     /// Waits in line until this thread may borrow a connection, and returns the locked state. Returns `None` if `end` or
     /// the stop comes first.
-    fn wait_for_turn(
-        &self,
+    fn wait_for_turn<'a>(
+        connections: &'a Mutex<Connections>,
         borrower: Borrower,
         limit: u32,
         stop: &StopSignal,
         end: Instant,
-    ) -> Option<MutexGuard<'_, Connections>> {
-        let mut state = self.lock();
+    ) -> Option<MutexGuard<'a, Connections>> {
+        let mut state = locked(connections);
         let id = thread::current().id();
         state.waiting.push_back((thread::current(), borrower, limit));
         loop {
@@ -202,7 +205,7 @@ impl ConnectionPool {
             }
             drop(state);
             thread::park_timeout(left.min(STOP_CHECK));
-            state = self.lock();
+            state = locked(connections);
         }
     }
 
@@ -248,7 +251,7 @@ impl Loan<'_> {
     /// Begins or continues an outage if the call with these replies could not connect. Any other result ends the outage.
     pub(crate) fn note_outage(&self, replies: &[Reply]) {
         let pool = self.permit.pool;
-        let mut state = pool.lock();
+        let mut state = locked(self.permit.connections);
         if let Some(Err(error)) = replies.first()
             && error.outcome() == Outcome::NotSent
             && !self.connection.is_open()
@@ -262,7 +265,7 @@ impl Loan<'_> {
 
     /// Returns the connection to the pool, unless `stop` is set.
     pub(crate) fn keep(self, stop: &StopSignal) {
-        let mut state = self.permit.pool.lock();
+        let mut state = locked(self.permit.connections);
         // Checked under the lock, so that no connection is added after a stop has closed them all.
         if !stop.is_set() {
             // One that has lost its socket comes last in line: the server may not accept a new one.
@@ -274,7 +277,7 @@ impl Loan<'_> {
 
 impl Drop for LoanPermit<'_> {
     fn drop(&mut self) {
-        let mut state = self.pool.lock();
+        let mut state = locked(self.connections);
         state.lent[self.borrower as usize] -= 1;
         wake_next(state);
     }
