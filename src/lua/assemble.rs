@@ -3,7 +3,7 @@
 //! The line `--#include "PATH"` stands for the file at that path, relative to the file that has the line. A script gets
 //! each file once, where it is first named. A file that no other file includes is a script.
 //!
-//! Without `EVALSHA` every call sends the whole script, so indentation, empty lines and whole-line comments are left out. No
+//! Without `EVALSHA` every call sends the whole script, so indentation, empty lines and comments are left out. No
 //! string or comment may therefore span lines.
 //!
 //! Redis also runs every definition on every call, so a script loses the functions that it never names. Such a definition
@@ -18,7 +18,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::inline::inline_accessors;
+use super::inline::Inliner;
+use super::tokens::{is_string, tokens, without_comment};
 
 /// The text of each file, by its path with `/` as the separator.
 pub(crate) type Files = BTreeMap<String, String>;
@@ -37,19 +38,24 @@ pub(crate) fn assemble_all(files: &Files) -> Result<Files, String> {
 
     let mut assembled = Files::new();
     for (path, script) in assemblies.iter().filter(|(path, _)| !included.contains(*path)) {
-        assembled.insert((*path).clone(), script.text().map_err(|error| format!("{path}: {error}"))?);
+        assembled.insert((*path).clone(), script.text()?);
     }
     Ok(assembled)
 }
 
 /// Replaces the name of each constant with its value. Unlike a `local`, that adds nothing to send or to run.
 pub(crate) fn with_values(script: &str, constants: &[(&str, u64)]) -> String {
+    let with_value = |name: &str| match constants.iter().find(|(constant, _)| *constant == name) {
+        Some((_, value)) => value.to_string(),
+        None => name.to_owned(),
+    };
     let mut text = String::new();
-    for piece in script.split_inclusive(ends_name) {
-        let word = piece.trim_end_matches(ends_name);
-        match constants.iter().find(|(name, _)| *name == word) {
-            Some((name, value)) => text.push_str(&piece.replace(name, &value.to_string())),
-            None => text.push_str(piece),
+    for token in tokens(script) {
+        if is_string(token) {
+            text.push_str(token);
+        } else {
+            // Names that are joined without spaces make one token.
+            text.push_str(&Vec::from_iter(token.split("..").map(with_value)).join(".."));
         }
     }
     text
@@ -59,10 +65,17 @@ fn ends_name(next: char) -> bool {
     !next.is_alphanumeric() && next != '_'
 }
 
+/// A line of code, still indented, and where it comes from.
+struct Line<'a> {
+    code: &'a str,
+    path: &'a str,
+    number: u32,
+}
+
 struct Assembly<'a> {
     files: &'a Files,
-    /// The code so far, still indented.
-    lines: Vec<&'a str>,
+    /// The code so far.
+    lines: Vec<Line<'a>>,
     /// How many of the lines come before the includes that follow a fast path, or 0.
     fast_path_end: usize,
     /// The chain of includes that leads to the present file.
@@ -76,7 +89,8 @@ impl Assembly<'_> {
         if self.open.iter().any(|open| open == path) {
             return Err(format!("{}, which makes a circle", chain()));
         }
-        let source = self.files.get(path).ok_or_else(|| format!("{}, which does not exist", chain()))?;
+        let (path, source) =
+            self.files.get_key_value(path).ok_or_else(|| format!("{}, which does not exist", chain()))?;
         if !self.done.insert(path.to_owned()) {
             return Ok(());
         }
@@ -96,8 +110,10 @@ impl Assembly<'_> {
                 self.append(&resolve(path, target))?;
             } else if line.contains("[[") || line.contains("[=") || line.ends_with('\\') {
                 return Err(format!("{path}:{number}: a string or comment must not span lines"));
+            } else if indented.starts_with('\t') {
+                return Err(format!("{path}:{number}: indent with spaces, which show where a function ends"));
             } else if !line.is_empty() && !line.starts_with("--") {
-                self.lines.push(indented);
+                self.lines.push(Line { code: without_comment(indented), path, number });
                 follows_code = true;
             }
         }
@@ -106,7 +122,11 @@ impl Assembly<'_> {
     }
 
     fn text(&self) -> Result<String, String> {
-        let lines = inline_accessors(&self.lines)?;
+        let mut inliner = Inliner::default();
+        let mut lines = Vec::new();
+        for Line { code, path, number } in &self.lines {
+            lines.push(inliner.inline(code).map_err(|error| format!("{path}:{number}: {error}"))?);
+        }
         let lines: Vec<_> = lines.iter().map(String::as_str).collect();
         let (fast_path, rest) = lines.split_at(self.fast_path_end);
         let (fast_path, postponed) = split_off_unused_functions(fast_path);

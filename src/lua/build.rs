@@ -3,6 +3,7 @@
 mod assemble;
 mod constants;
 mod inline;
+mod tokens;
 
 use std::error::Error;
 use std::path::Path;
@@ -11,11 +12,14 @@ use std::{env, fs, io};
 use assemble::{Files, assemble_all, with_values};
 
 /// The folders of `src` that can have Lua files.
-const FOLDERS: [&str; 4] = ["lua", "election/store", "records/store", "runner/store"];
+const FOLDERS: [&str; 3] = ["lua", "election/store", "records/store"];
+/// The queue's scripts are most of the work, and only the feature `runner` needs them.
+const QUEUE_FOLDER: &str = "runner/store";
 
 fn main() -> Result<(), Box<dyn Error>> {
     let mut files = Files::new();
-    for folder in FOLDERS {
+    let queue_folder = cfg!(feature = "runner").then_some(QUEUE_FOLDER);
+    for folder in FOLDERS.into_iter().chain(queue_folder) {
         println!("cargo::rerun-if-changed=src/{folder}");
         read_folder(folder, &mut files)?;
     }

@@ -7,44 +7,50 @@
 //! and names only its parameters, [`KEYWORDS`] and [`LIBRARIES`]. So it means the same everywhere. A call is replaced only if
 //! each argument is a name, a field or a number, since the expression may evaluate it twice or not at all.
 //!
-//! Those names must keep their meaning. The build refuses a second function with an accessor's name, and a library's name that
-//! is neither called nor followed by a field, even as a table's key or in a trailing comment. A variable that shadows an
-//! accessor fails `luacheck`.
+//! Those names must keep their meaning. So a script may only call an accessor, and only call a library or use its fields. The build
+//! refuses any other use of these names, even as a table's key.
+
+use super::tokens::{first_token, is_name_char, is_string, tokens};
 
 const KEYWORDS: [&str; 6] = ["and", "or", "not", "nil", "true", "false"];
 const LIBRARIES: [&str; 4] = ["type", "string", "math", "cmsgpack"];
+/// The tokens of Lua's operators. Each operator has exactly one result.
+const OPERATORS: [&str; 15] =
+    ["and", "or", "not", "..", "+", "-", "*", "/", "%", "^", "#", "<", ">", "=", "~"];
 
-/// Returns the same lines, with the calls of accessors replaced. The definitions stay, for any other uses.
-pub(crate) fn inline_accessors(lines: &[&str]) -> Result<Vec<String>, String> {
-    let mut accessors = Vec::new();
-    let mut inlined = Vec::new();
-    for line in lines {
-        if let Some(name) = redefined_name(line, &accessors) {
-            return Err(format!(
-                "`{name}` must keep its meaning, but may get another in: {}",
-                line.trim_start()
-            ));
-        }
-        let line = inline_calls(line, &accessors);
-        accessors.extend(Accessor::parse(&line));
-        inlined.push(line);
-    }
-    Ok(inlined)
+/// The accessors that a script has defined so far.
+#[derive(Default)]
+pub(crate) struct Inliner {
+    accessors: Vec<Accessor>,
 }
 
-/// The name of the accessor or library to which this line may give another meaning.
-fn redefined_name<'a>(line: &'a str, accessors: &[Accessor]) -> Option<&'a str> {
-    let function = line.split_once("function ").and_then(|(_, rest)| first_token(rest));
-    let is_accessor = |name: &str| accessors.iter().any(|accessor| accessor.name == name);
-    if let Some(name) = function.filter(|name| is_accessor(name) || LIBRARIES.contains(name)) {
-        return Some(name);
+impl Inliner {
+    /// Takes a script's next line, which has no comment. Returns it with the calls of accessors replaced.
+    pub(crate) fn inline(&mut self, line: &str) -> Result<String, String> {
+        if let Some(name) = self.misused_name(line) {
+            return Err(format!("`{name}` must keep its meaning, so it may only be called"));
+        }
+        let line = inline_calls(line, &self.accessors);
+        self.accessors.extend(Accessor::parse(&line));
+        Ok(line)
     }
 
-    // A proper use of a library is a call, or one token such as `string.find`.
-    LIBRARIES.into_iter().filter(|library| line.contains(library)).find(|library| {
-        let next_tokens = tokens(line).skip(1).chain([""]);
-        tokens(line).zip(next_tokens).any(|(token, next)| token == *library && next != "(")
-    })
+    /// The name of an accessor or a library that this line uses other than in a call. One with a field is another token.
+    fn misused_name<'a>(&self, line: &'a str) -> Option<&'a str> {
+        let is_reserved = |name: &str| {
+            LIBRARIES.contains(&name) || self.accessors.iter().any(|accessor| accessor.name == name)
+        };
+        let mut tokens = tokens(line).filter(|token| !token.trim().is_empty()).peekable();
+        let mut previous = "";
+        while let Some(token) = tokens.next() {
+            let is_called = tokens.peek() == Some(&"(") && previous != "function";
+            if !is_called && is_reserved(token) {
+                return Some(token);
+            }
+            previous = token;
+        }
+        None
+    }
 }
 
 fn inline_calls(line: &str, accessors: &[Accessor]) -> String {
@@ -52,7 +58,7 @@ fn inline_calls(line: &str, accessors: &[Accessor]) -> String {
     let mut rest = line;
     while let Some(token) = first_token(rest) {
         rest = &rest[token.len()..];
-        let is_call = rest.starts_with('(') && !inlined.ends_with(':');
+        let is_call = rest.starts_with('(') && !inlined.trim_end().ends_with(':');
         let accessor = if is_call { accessors.iter().find(|accessor| accessor.name == token) } else { None };
         match accessor.and_then(|accessor| accessor.expand(rest)) {
             Some((expansion, after_call)) => {
@@ -82,18 +88,26 @@ impl Accessor {
             return None;
         }
 
+        let expression = expression.trim();
         let mut depth = 0;
         let mut has_operator = false;
+        let mut has_string = false;
         for token in tokens(expression) {
             match token {
                 "(" | "[" => depth += 1,
                 ")" | "]" => depth -= 1,
+                " " => {}
+                "," if depth > 0 => {}
+                _ if OPERATORS.contains(&token) => has_operator |= depth == 0,
+                _ if is_string(token) => has_string |= depth == 0,
+                _ if is_allowed_name(token, &parameters) => {}
                 // Several values, a table's keys and a method's name would each need a rule of their own.
-                "," if depth == 0 => return None,
-                "{" | ":" => return None,
-                _ if !is_allowed_in_accessor(token, &parameters) => return None,
-                _ => has_operator |= depth == 0 && !is_name_or_number(token),
+                _ => return None,
             }
+        }
+        // Without an operator, a string is a constant or the argument of a call. Only the former may get parentheses.
+        if has_string && !has_operator {
+            return None;
         }
         // A plain call gets no parentheses, since they would drop all its results but the first.
         let expression = if has_operator { format!("({expression})") } else { expression.to_owned() };
@@ -122,11 +136,8 @@ impl Accessor {
     }
 }
 
-/// Whether an accessor with these parameters may have this token.
-fn is_allowed_in_accessor(token: &str, parameters: &[String]) -> bool {
-    if !token.starts_with(is_name_char) || token == ".." {
-        return true;
-    }
+/// Whether this token is a name or a number that an accessor with these parameters may use.
+fn is_allowed_name(token: &str, parameters: &[String]) -> bool {
     let root = root_of(token);
     let is_number = root.parse::<u64>().is_ok();
     let is_parameter = parameters.iter().any(|parameter| parameter == root);
@@ -139,42 +150,7 @@ fn is_name_or_number(text: &str) -> bool {
     text.chars().all(is_name_char) && text.split('.').all(|part| !part.is_empty())
 }
 
-fn is_name_char(next: char) -> bool {
-    next.is_alphanumeric() || next == '_' || next == '.'
-}
-
 /// A name without its fields.
 fn root_of(name: &str) -> &str {
     name.split_once('.').map_or(name, |(root, _)| root)
-}
-
-fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
-    std::iter::from_fn(move || {
-        let token = first_token(text)?;
-        text = &text[token.len()..];
-        Some(token)
-    })
-}
-
-/// The string, name, number or single character with which this text starts.
-fn first_token(text: &str) -> Option<&str> {
-    let first = text.chars().next()?;
-    let length = match first {
-        '\'' | '"' => length_of_string(text, first),
-        _ if is_name_char(first) => text.find(|next| !is_name_char(next)).unwrap_or(text.len()),
-        _ => first.len_utf8(),
-    };
-    Some(&text[..length])
-}
-
-/// The length of the string with which this text starts, with both its quotes.
-fn length_of_string(text: &str, quote: char) -> usize {
-    let mut is_escaped = false;
-    for (at, next) in text.char_indices().skip(1) {
-        if next == quote && !is_escaped {
-            return at + 1;
-        }
-        is_escaped = next == '\\' && !is_escaped;
-    }
-    text.len()
 }

@@ -4,6 +4,8 @@
 mod assemble;
 #[path = "../../src/lua/inline.rs"]
 mod inline;
+#[path = "../../src/lua/tokens.rs"]
+mod tokens;
 
 use std::fs;
 use std::path::Path;
@@ -32,7 +34,7 @@ fn a_script_gets_each_include_once_and_loses_only_comments_and_indentation() {
         ("one.lua", "one"),
         ("plain.lua", "- 1\n"),
     ]);
-    let scripts = files(&[("a/script.lua", "one\ntwo\nx = ' -- ü' -- y\n"), ("plain.lua", "- 1\n")]);
+    let scripts = files(&[("a/script.lua", "one\ntwo\nx = ' -- ü'\n"), ("plain.lua", "- 1\n")]);
     assert_eq!(assemble_all(&sources), Ok(scripts));
 }
 
@@ -40,6 +42,18 @@ fn a_script_gets_each_include_once_and_loses_only_comments_and_indentation() {
 fn a_shared_constant_is_replaced_only_as_a_whole_name() {
     let script = with_values("f(SIZE,MAX_SIZE) + SIZE2 % SIZE", &[("SIZE", 50)]);
     assert_eq!(script, "f(50,MAX_SIZE) + SIZE2 % 50");
+}
+
+#[test]
+fn a_constants_name_stays_in_a_string_and_as_a_field() {
+    let script = with_values(r#"f('a\' SIZE', "SIZE"..SIZE, queue.SIZE)"#, &[("SIZE", 50)]);
+    assert_eq!(script, r#"f('a\' SIZE', "SIZE"..50, queue.SIZE)"#);
+}
+
+#[test]
+fn a_comment_at_the_end_of_a_line_has_no_effect() {
+    assert_eq!(inlined("local a = 1 -- a string", "x = a -- it's math"), "local a = 1\nx = a");
+    assert_eq!(inlined("local function unused()\n  f()\nend -- of unused", "x = 1"), "x = 1");
 }
 
 /// Git may convert line ends in a checkout on Windows.
@@ -66,6 +80,8 @@ fn a_mistake_in_a_source_names_its_file() {
         ("\n--#inclde \"c.lua\"", "b.lua:2: expected --#include \"PATH\""),
         ("--[[ a long comment", "b.lua:1: a string or comment must not span lines"),
         ("x = 'a\\", "b.lua:1: a string or comment must not span lines"),
+        ("do\n\tf()", "b.lua:2: indent with spaces, which show where a function ends"),
+        ("-- Counts.\nlocal math", "b.lua:2: `math` must keep its meaning, so it may only be called"),
     ] {
         let sources = files(&[("a.lua", "--#include \"b.lua\""), ("b.lua", text)]);
         assert_eq!(assemble_all(&sources), Err(expected.to_owned()));
@@ -147,6 +163,20 @@ fn a_call_of_an_accessor_becomes_its_expression() {
 }
 
 #[test]
+fn an_inlined_call_keeps_all_its_results_however_it_is_spaced() {
+    for (expression, expected) in [
+        ("string.match(a, '(.)(.)') ", "string.match(z, '(.)(.)')"),
+        (" string.match(a, '(.)(.)')", "string.match(z, '(.)(.)')"),
+        ("string.match (a, '(.)(.)')", "string.match (z, '(.)(.)')"),
+        ("(string.match(a, '(.)(.)'))", "(string.match(z, '(.)(.)'))"),
+        ("a and string.match(a, '(.)(.)')", "(z and string.match(z, '(.)(.)'))"),
+    ] {
+        let accessor = format!("local function parse(a) return {expression} end");
+        assert_eq!(inlined(&accessor, "x, y = parse(z)"), format!("x, y = {expected}"));
+    }
+}
+
+#[test]
 fn a_call_is_not_inlined_if_that_could_change_its_meaning() {
     let accessor = "local function add(a, b) return a + b end";
     for line in [
@@ -154,7 +184,6 @@ fn a_call_is_not_inlined_if_that_could_change_its_meaning() {
         "x = add(a or b, b)",
         "x = add(a, ...)",
         "x = add(a)",
-        "x = pcall(add, a, b)",
         "x = counts.add(a, b)",
         "x = counts:add(a, b)",
         "x = 'add(a, b)'",
@@ -164,26 +193,39 @@ fn a_call_is_not_inlined_if_that_could_change_its_meaning() {
 }
 
 #[test]
-fn a_second_function_with_an_accessors_name_and_a_shadowed_library_are_refused() {
+fn a_line_that_could_give_an_accessor_or_a_library_another_meaning_is_refused() {
     for (name, line) in [
         ("add", "local function add(a, b) return a .. b end"),
         ("add", "do local function add(a, b) end end"),
+        ("add", "local function  add (a, b) end"),
+        ("add", "add = subtract"),
+        ("add", "x, add = 1, subtract"),
+        ("add", "for _, add in ipairs(all) do"),
+        ("add", "local function apply(add, a)"),
         ("type", "local type = 1"),
         ("type", "local function type(a)"),
         ("string", "f(function(a, string) end)"),
         ("math", "local math"),
     ] {
         let sources = files(&[("a.lua", &format!("local function add(a, b) return a + b end\n{line}"))]);
-        let expected = format!("a.lua: `{name}` must keep its meaning, but may get another in: {line}");
+        let expected = format!("a.lua:2: `{name}` must keep its meaning, so it may only be called");
         assert_eq!(assemble_all(&sources), Err(expected));
     }
 }
 
 #[test]
 fn only_a_self_contained_expression_is_inlined() {
-    for expression in
-        ["a, 1", "a + LIMIT", "a..b", "redis.call('GET', a)", "{a = a}", "a:a()", "function() end"]
-    {
+    for expression in [
+        "a, 1",
+        "a + LIMIT",
+        "a..b",
+        "redis.call('GET', a)",
+        "{a = a}",
+        "a:a()",
+        "function() end",
+        "a;",
+        "a 'b'",
+    ] {
         let function = format!("local function f(a) return {expression} end");
         assert_eq!(inlined(&function, "x = f(y)"), format!("{function}\nx = f(y)"));
     }

@@ -36,6 +36,12 @@ check "$musl" --features cli
 for features in '' runner tls; do
     check "$windows" --lib --features "$features"
 done
+# A program that only elects does not assemble the queue's scripts.
+out=$(check "$windows" --lib --message-format json | sed -n 's|.*"out_dir":"\([^"]*/taskrunner-[^"]*\)".*|\1|p')
+[[ -d $out/lua/election && ! -e $out/lua/runner ]] || {
+    printf "tests/scripts/check_platforms.sh: expected the election's scripts, but not the queue's, in %s\n" "$out" >&2
+    exit 1
+}
 check "$windows" --features runner,tls --test windows "${readme[@]}"
 output=$(check "$windows" --lib --features cli 2>&1) || true
 [[ $output = *'the command line needs Linux or macOS'*'due to 1 previous error'* ]] || {
