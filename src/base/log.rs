@@ -119,6 +119,7 @@ const FIXED_TARGETS: &[(&str, &str, &str)] = &[
     (WORKER, "running::expiry", "taskrunner::runner::worker::expiry"),
     (WORKER, "running::handler", "taskrunner::runner::worker::handler"),
     (WORKER, "running::failure", "taskrunner::runner::worker::process::failure"),
+    (WORKER, "running::late", "taskrunner::runner::worker::process::failure"),
     (WORKER, "running::settle", "taskrunner::runner::worker::process::settle"),
     (WORKER, "settling::operation", "taskrunner::runner::worker::settler::operation"),
     (WORKER, "upkeep", "taskrunner::runner::worker::keeper"),

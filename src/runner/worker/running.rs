@@ -18,6 +18,7 @@ mod failure;
 pub(crate) mod handler;
 mod held_task;
 mod hold_back;
+mod late;
 pub(crate) mod metrics;
 mod owed_lock;
 mod settle;

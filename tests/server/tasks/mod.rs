@@ -27,6 +27,7 @@ mod hostile;
 mod idempotency;
 mod ids;
 mod inspect;
+mod late_workers;
 mod leader;
 mod lifecycle;
 mod limits;

@@ -122,10 +122,10 @@ fn send_heartbeats(
     Ok(())
 }
 
-/// Confirms a batch before one of its tasks starts, unless its last confirmation is still valid.
+/// Confirms a batch before a worker acts on one of its tasks, unless its last confirmation is still valid.
 ///
 /// `Ok` does not mean that every entry is still held: those that are not are marked in the batch.
-pub(crate) fn confirm_for_start(
+pub(crate) fn confirm_batch(
     instance: &Instance,
     queue: &QueueState,
     batch: &EntryBatch,

@@ -19,7 +19,7 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Counts, Entry, FailureKind, TaskMessage, belongs_to_other_group};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::text::NOT_REGISTERED;
-use crate::runner::worker::holding::confirm::confirm_for_start;
+use crate::runner::worker::holding::confirm::confirm_batch;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
@@ -87,7 +87,7 @@ fn ensure_confirmed(instance: &Instance, queue: &QueueState, batch: &EntryBatch)
         return true;
     }
 
-    if let Err(error) = confirm_for_start(instance, queue, batch) {
+    if let Err(error) = confirm_batch(instance, queue, batch) {
         instance.report_unless(&instance.exiting, error);
         // The entry is handed back next, and must not return in a tight loop.
         instance.stopping.wait(FAILURE_PAUSE);

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::held_task::{HeldTask, TaskFailure};
+use super::late::{LateCheck, confirm_for_callbacks};
 use super::settle::{end, end_without_effects};
 use crate::base::{log, millis};
 use crate::runner::error::{Error, ErrorKind};
@@ -26,6 +27,10 @@ const MAX_LISTED_CHARS: usize = 1000;
 /// Settles a task that could not start, or whose handler has failed.
 pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
     let TaskFailure { kind, error } = failure;
+    if confirm_for_callbacks(&task, kind, &error) == LateCheck::Unanswered {
+        count_failure(&task);
+        return abandon(&task, error);
+    }
     if task.is_cancelled() {
         log::debug!("{error}; it was cancelled, and is not tried again");
         return end_without_effects(task, Ending::Cancelled);
@@ -150,12 +155,10 @@ fn release_lost(task: &HeldTask<'_>, error: Error) {
 /// Releases the unique lock of a lost task that has failed for good, if the server no longer has the task. Nobody else would
 /// release it, so it would block new tasks until it expires.
 fn release_stray_lock(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) {
-    let HeldTask { instance, queue, retry_limits, .. } = *task;
+    let HeldTask { instance, queue, .. } = *task;
     // An instance that has taken the task over still needs the lock.
     let Some(lock) = task.unique_lock().filter(|_| !task.fetched.batch.may_be_taken_over()) else { return };
-    let transition =
-        retry_limits.transition(kind, error, task.entry().counts(), task.stores_retry(), || None);
-    if !matches!(transition, Transition::DeadLetter) {
+    if !task.is_given_up_by(kind, error) {
         return;
     }
 

@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use super::handler::Handler;
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, FailureKind, RetryLimits, TaskMessage, UniqueLock};
+use crate::runner::model::{Entry, FailureKind, RetryLimits, TaskMessage, Transition, UniqueLock};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::fits_script;
 use crate::runner::worker::instance::Instance;
@@ -85,6 +85,17 @@ impl HeldTask<'_> {
     /// stream. A leader that runs the Go TaskRunner does not, and Go instances can take over only pending entries.
     pub(super) fn stores_retry(&self) -> bool {
         fits_script(self.entry()) && self.instance.go_leader().is_none()
+    }
+
+    /// Whether the task will not run again after this failure.
+    pub(super) fn is_given_up_by(&self, kind: FailureKind<'_>, error: &Error) -> bool {
+        let counts = self.entry().counts();
+        match self.retry_limits.transition(kind, error, counts, self.stores_retry(), || None) {
+            Transition::DeadLetter | Transition::Handled => true,
+            // A retry cannot be stored if its entry has more fields than a script can copy.
+            Transition::Retry(..) => !fits_script(self.entry()),
+            Transition::HandBack(_) | Transition::Abandon => false,
+        }
     }
 
     /// Passes an error of this task to the log and to `on_error`.
