@@ -13,7 +13,6 @@ pub(super) mod letter;
 mod read;
 mod recent;
 mod requeue;
-mod results;
 pub(super) mod retention;
 mod summary;
 

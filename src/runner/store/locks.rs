@@ -32,7 +32,7 @@ pub(crate) struct LockRequest<'a> {
     pub(super) keys: [String; 2],
     pub(super) value: &'a str,
     pub(super) lasts: Duration,
-    /// The leader takes locks even on a full server, since only running the tasks frees its memory.
+    /// A task that Redis already has gets its lock even on a full server, since only running it frees its memory.
     pub(super) ignores_maxmemory: bool,
 }
 

@@ -150,6 +150,43 @@ fn an_operator_can_pause_cancel_retry_and_purge() -> TaskResult {
 }
 
 #[test]
+fn every_kind_of_dead_letter_is_requeued_on_a_server_and_on_a_cluster() {
+    super::on_server_and_cluster(|server, url| {
+        let unique =
+            r#"{"unique":true,"unique_for":60,"unique_key":"k","unique_lock_value":"v","task_name":"t"}"#;
+        for (field, value) in
+            [("payload", r#"{"task_name":"t"}"#), ("payload", unique), ("delayed", "invalid")]
+        {
+            let letter = [
+                "XADD",
+                "g:queue:dead",
+                "*",
+                field,
+                value,
+                "id",
+                "",
+                "attempts",
+                "1",
+                "group",
+                "g",
+                "error",
+                "why",
+            ];
+            server.command(&letter);
+        }
+        set_limit(server, "1");
+
+        let client = super::client_at(url);
+        assert_eq!(client.requeue(&DeadLetterFilter::all())?.tasks, 3);
+        let stats = client.stats()?;
+        assert_eq!((stats.length, stats.dead_letters), (2, 0));
+        assert_eq!(server.command(&["ZCARD", "taskrunner:g:delayed_tasks"]).int(), 1);
+        assert_eq!(server.command(&["EXISTS", "taskrunner:unique:k"]).int(), 1);
+        Ok(())
+    });
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_task_that_waits_for_memory_can_be_cancelled_and_a_stop_costs_it_no_attempt() -> TaskResult {
     let (server, task) = (Server::start(), Task::<()>::new("chain").returning::<u32>(HOUR));

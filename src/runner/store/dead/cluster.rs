@@ -18,7 +18,10 @@ use crate::runner::store::reply::{list, lossy};
 use crate::runner::store::script::{fits_script, id_seed};
 use crate::runner::store::{Script, script};
 
+const CLAIM: Script = script!("dead/claim");
 const REQUEUE_COPY: Script = script!("dead/requeue_copy");
+const REQUEUE_DELAYED: Script = script!("dead/requeue_delayed");
+const FORGET_FAILURE: Script = script!("dead/forget_failure");
 
 impl DeadLetterStore<'_> {
     /// Requeues a dead letter in several steps, and counts it in `done`. Skips it if another client is doing the same.
@@ -30,15 +33,13 @@ impl DeadLetterStore<'_> {
     ) -> Result<(), CallError> {
         // The claim is a short lock on the letter, so that two clients do not both add its task.
         let claim = self.session.keys.requeue_claim(&letter.id);
-        // `UNLOCK` deletes the claim only if it has this value, so it is safe to send even if `SET` has failed.
+        // `UNLOCK` deletes the claim only if it has this value, so it is safe to send even if `CLAIM` has failed.
         let value = rng().random::<u64>();
         // Long enough for this call and five in `copy_and_delete`, even if each takes its whole timeout.
         let lasts_ms = millis(6 * self.session.call_limit());
 
-        let copied = match self
-            .session
-            .send(&claim, cmd("SET").arg(&claim).arg(value).arg("NX").arg("PX").arg(lasts_ms))
-        {
+        let take_claim = CLAIM.eval_with(&[&claim], &[value, lasts_ms]);
+        let copied = match self.session.send(&claim, &take_claim) {
             Ok(Value::Nil) => return Ok(()),
             Ok(_) => self.copy_and_delete(filter, &letter.id, done),
             Err(error) => Err(error),
@@ -71,7 +72,7 @@ impl DeadLetterStore<'_> {
         if let Some(NeededLock { stored, keys, lasts }) = needed_lock(letter, keys) {
             // If a later step fails, the lock stays until it expires. The next attempt can still take it, since its value is
             // the same.
-            let request = LockRequest { keys, value: &stored.value, lasts, ignores_maxmemory: false };
+            let request = LockRequest { keys, value: &stored.value, lasts, ignores_maxmemory: true };
             let timeout = self.session.call_limit();
             let Some(taken) = self.session.locks().take(&request, timeout)? else {
                 done.duplicates.push(letter.id.to_string());
@@ -86,10 +87,9 @@ impl DeadLetterStore<'_> {
         }
 
         if let Some(member) = delayed(letter) {
-            // It was given up as a delayed task, and never reached the stream. It returns to its set, where score 0 is due
-            // at once.
+            // It was given up as a delayed task, and never reached the stream. So it has no result either.
             let set = delayed_set(member, keys);
-            self.session.send(&set, cmd("ZADD").arg(&set).arg(0).arg(member))?;
+            self.session.send(&set, REQUEUE_DELAYED.eval(&[&set]).arg(member))?;
         } else if !self.add_to_stream(filter, letter, &fields)? {
             done.superseded.push(letter.id.to_string());
             return Ok(());
@@ -108,12 +108,22 @@ impl DeadLetterStore<'_> {
         fields: &[Field<'_>],
     ) -> Result<bool, CallError> {
         let keys = self.session.keys;
+        let [records, expiries] = [keys.records(), keys.expiries()];
         let mut add = if fits_script(letter) {
-            let mut eval = REQUEUE_COPY.eval(&[&keys.stream, &keys.stream_index(), &keys.dead_keys()]);
+            let mut eval = REQUEUE_COPY.eval(&[
+                &keys.stream,
+                &keys.stream_index(),
+                &keys.dead_keys(),
+                &records,
+                &expiries,
+            ]);
             eval.arg(id_seed()).arg(filter.skips_superseded()).arg(&*letter.id).arg(task_id(letter));
             eval
         } else {
-            // Too many fields for a script, so nothing checks whether it is superseded.
+            // Too many fields for a script, so nothing checks whether it is superseded. Its result goes first, since
+            // afterwards the new run may have replaced it.
+            self.session
+                .send(&keys.stream, &FORGET_FAILURE.eval_with(&[&records, &expiries], &[task_id(letter)]))?;
             cmd("XADD").arg(&keys.stream).arg("*").take()
         };
         // Both commands end with the entry's fields. The retry field keeps the task's id, and resets its attempts.

@@ -2,7 +2,7 @@
 -- large ones do not have to be sent.
 -- A letter is *superseded* once a newer task with the same coalescing key has succeeded.
 -- KEYS: dead letters, stream, the group's delayed tasks, the indexes of the first two, the queue's own delayed tasks,
--- the coalescing keys that have dead letters, then both keys of each unique lock.
+-- the coalescing keys that have dead letters, records, their expiries, then both keys of each unique lock.
 -- ARGV: a seed for ids, and whether superseded letters stay (1 or 0);
 -- then seven for each: its id; its task's id; how many of its values the task had in the queue, which
 -- come first (0 for a delayed task); its new field `retry` (for a delayed task, the key of its set); the value of its lock,
@@ -17,10 +17,12 @@
 --#include "../includes/lists.lua"
 --#include "../includes/retry_field.lua"
 --#include "../locks/rules.lua"
+--#include "failed_results.lua"
 
 local dead, stream, shared_delayed, dead_index, stream_index, own_delayed, dead_keys = unpack(KEYS, 1, 7)
+local records, expiries = KEYS[8], KEYS[9]
 local queue = {stream = stream, seed = ARGV[1]}
-local lock_keys, skips_superseded, values = slice(KEYS, 8), ARGV[2] == '1', slice(ARGV, 3)
+local lock_keys, skips_superseded, values = slice(KEYS, 10), ARGV[2] == '1', slice(ARGV, 3)
 
 check_access(dead, 'XDEL')
 local has_dead_keys = redis.pcall('ZRANGE', dead_keys, 0, 0)[1]
@@ -112,7 +114,7 @@ local function requeue(letter)
 end
 
 local VALUES_PER_LETTER = 7
-local outcomes = {}
+local letters, task_ids = {}, {}
 local next_lock = 1
 for i = 1, #values, VALUES_PER_LETTER do
   local id, task_id, own_values, retry_or_set, lock_value, lock_lasts, named_key = unpack(values, i, i + VALUES_PER_LETTER - 1)
@@ -125,8 +127,18 @@ for i = 1, #values, VALUES_PER_LETTER do
     }
     next_lock = next_lock + 2
   end
-  table.insert(outcomes, requeue(letter))
+  table.insert(letters, letter)
+  table.insert(task_ids, task_id)
 end
+local has_failed = find_failures(records, expiries, task_ids)
+
+local outcomes, outdated = {}, {}
+for _, letter in ipairs(letters) do
+  local outcome = requeue(letter)
+  table.insert(outcomes, outcome)
+  if outcome == 'requeued' and has_failed[letter.task_id] then table.insert(outdated, letter.task_id) end
+end
+forget_failures(records, expiries, outdated)
 
 if #unindexed > 0 then redis.pcall('ZREM', dead_index, unpack(unindexed)) end
 index_entries(stream_index, stream, moved)

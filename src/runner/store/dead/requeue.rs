@@ -25,14 +25,17 @@ use crate::runner::store::{QueueKeys, Script, script};
 const REQUEUE: Script = script!("dead/requeue");
 
 impl DeadLetterStore<'_> {
-    /// Puts tasks back into the queue, the oldest first. They start afresh.
+    /// Puts tasks back into the queue, the oldest first. They start afresh, and lose their `Failed` results.
     pub(crate) fn requeue(&mut self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
         let mut selection = Selection::begin(&mut self.session, filter, SortOrder::OldestFirst)?;
         let mut done = Requeued::default();
         while let Some(letters) =
             selection.next(&mut self.session).map_err(|error| after(done.tasks, error))?
         {
-            self.requeue_part(filter, letters, &mut done).map_err(|error| after(done.tasks, error))?;
+            if let Err(error) = self.move_back(filter, letters, &mut done) {
+                let action = format!("requeue dead letters in {:?}", self.session.keys.dead_letters);
+                return Err(after(done.tasks, Error::call(action, error)));
+            }
         }
         Ok(done)
     }
@@ -57,28 +60,6 @@ impl DeadLetterStore<'_> {
             super::count_by_task(&letters, &mut counts);
         }
         Ok((counts, superseded))
-    }
-
-    /// Requeues some letters, and deletes their tasks' stored `Failed` results, so that callers wait for the new run.
-    fn requeue_part(
-        &mut self,
-        filter: &DeadLetterFilter,
-        letters: Vec<Entry>,
-        done: &mut Requeued,
-    ) -> Result<(), Error> {
-        // Read the results before the requeue. Only those that are unchanged afterwards are deleted, so a result that the
-        // new run stores meanwhile is kept.
-        let failures = self.note_failures(&letters)?;
-        let earlier_duplicates = done.duplicates.len();
-        let earlier_superseded = done.superseded.len();
-
-        let key = &self.session.keys.dead_letters;
-        self.move_back(filter, letters, done)
-            .map_err(|error| Error::call(format!("requeue dead letters in {key:?}"), error))?;
-
-        // The letters that stay keep their results.
-        let kept = [&done.duplicates[earlier_duplicates..], &done.superseded[earlier_superseded..]].concat();
-        self.forget_failures(&failures, &kept)
     }
 
     /// Requeues with one script the letters that a script can move, and the others one by one.
@@ -134,8 +115,15 @@ impl DeadLetterStore<'_> {
 fn requeue_script(keys: &QueueKeys, filter: &DeadLetterFilter, letters: &[Entry]) -> Cmd {
     let locks = Vec::from_iter(letters.iter().map(|letter| needed_lock(letter, keys)));
     let lock_keys = locks.iter().flatten().flat_map(|needed| &needed.keys);
-    // The script takes seven fixed keys, and then the two possible keys of each lock.
-    let others = [keys.dead_index(), keys.stream_index(), keys.own_delayed(), keys.dead_keys()];
+    // The script takes nine fixed keys, and then the two possible keys of each lock.
+    let others = [
+        keys.dead_index(),
+        keys.stream_index(),
+        keys.own_delayed(),
+        keys.dead_keys(),
+        keys.records(),
+        keys.expiries(),
+    ];
     let all_keys =
         [&keys.dead_letters, &keys.stream, &keys.delayed].into_iter().chain(&others).chain(lock_keys);
     let mut eval = REQUEUE.eval(&Vec::from_iter(all_keys.map(String::as_str)));

@@ -4,7 +4,7 @@ use std::error::Error;
 use std::thread;
 use std::time::Duration;
 
-use harness::{CAP, eventually};
+use harness::{CAP, Proxy, eventually};
 use taskrunner::runner::{
     Client, Completion, Context, DeadLetterFilter, ErrorKind, TaskResult, TaskState, TaskWithResult,
     TestClient,
@@ -63,6 +63,35 @@ fn every_ending_has_its_result_on_a_server_a_cluster_and_the_test_client() -> Ta
     }
     let client = TestClient::new();
     check_all_endings(&client, || eventually(CAP, || client.run_with_result(echo(), run_echo)))
+}
+
+#[test]
+fn a_requeue_whose_reply_is_lost_still_deletes_the_failed_result() -> TaskResult {
+    let shop = Shop::new();
+    let runner = shop.instance().task_with_result(echo(), run_echo).start()?;
+    let id = echo().dispatch(&shop.client, "die")?;
+    assert!(matches!(echo().wait(&shop.client, &id, CAP)?, Some(Completion::Failed(_))));
+    runner.stop(CAP)?;
+
+    let proxy = Proxy::to(&shop.server);
+    let operator = Client::builder(shop.url_by(&proxy), "shop").call_limit(CAP).connect()?;
+    thread::scope(|scope| {
+        let mut requeue = None;
+        // Only the script that moves the letter adds to a stream.
+        proxy
+            .hold_from("XADD", || requeue = Some(scope.spawn(|| operator.requeue(&DeadLetterFilter::all()))));
+        proxy.hold_replies();
+        shop.wait_for_count("XLEN", "shop:queue", 1);
+        proxy.reset_all();
+        proxy.pass();
+        let lost = requeue.expect("it was started").join().expect("no panic");
+        assert_eq!(lost.map_err(|error| error.kind()).err(), Some(ErrorKind::Unknown));
+    });
+
+    assert_eq!(operator.requeue(&DeadLetterFilter::all())?.tasks, 0);
+    assert_eq!(shop.client.result_json(&id)?, None);
+    assert_eq!(shop.count("EXISTS", EXPIRIES), 0);
+    Ok(())
 }
 
 #[test]
