@@ -28,17 +28,29 @@ pub(super) struct GroupBacklog {
     pub(super) queues: Vec<QueueLoad>,
     /// The longest average run time of a queue that has had runs or is running tasks.
     slowest_average: Duration,
+    /// For each of `queues`, the run time of its latest runs, or zero if it is unknown.
+    latest_runs: Vec<Duration>,
 }
 
 impl GroupBacklog {
     /// If the group's latest runs took over twice as long as is usual in any queue, tasks have become slower. A queue's
-    /// own average shows that only some runs later, so this run time replaces it. If several queues are running tasks,
-    /// we cannot tell whose are slow.
+    /// own average shows that only some runs later, so the queues that had those runs are predicted from them.
     pub(super) fn allow_for_slowdown(&mut self, latest_run_time: Duration) {
+        let slow = self.slowest_average.saturating_mul(2);
+        if latest_run_time <= slow {
+            return;
+        }
+
+        let mut is_explained = false;
+        for (queue, &latest) in self.queues.iter_mut().zip(&self.latest_runs) {
+            if latest > slow {
+                queue.average = latest;
+                is_explained = true;
+            }
+        }
+        // Queues record their runs a few seconds later. Until then, we know whose they were only if just one is running tasks.
         let mut running = self.queues.iter_mut().filter(|queue| queue.running > 0);
-        if let (Some(queue), None) = (running.next(), running.next())
-            && latest_run_time > self.slowest_average.saturating_mul(2)
-        {
+        if !is_explained && let (Some(queue), None) = (running.next(), running.next()) {
             queue.average = latest_run_time;
         }
     }
@@ -213,7 +225,44 @@ impl GroupReading {
             }
             total.length += if is_paused { 0 } else { backlog.length };
             total.is_estimate |= backlog.is_estimate;
+            total.latest_runs.push(averages.map_or(Duration::ZERO, |own| own.latest));
             total.queues.push(QueueLoad { is_paused, limits, ..load });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Takes each queue's running tasks and latest run time. Returns the averages, which were all 1 s.
+    fn after_slow_runs(group_run_time: u64, queues: [(u64, u64); 2]) -> Vec<u64> {
+        let average = Duration::from_secs(1);
+        let mut backlog = GroupBacklog {
+            queues: queues.map(|(running, _)| QueueLoad { running, average, ..QueueLoad::default() }).into(),
+            latest_runs: queues.map(|(_, latest)| Duration::from_secs(latest)).into(),
+            slowest_average: average,
+            ..GroupBacklog::default()
+        };
+        backlog.allow_for_slowdown(Duration::from_secs(group_run_time));
+        backlog.queues.iter().map(|queue| queue.average.as_secs()).collect()
+    }
+
+    #[test]
+    fn a_slowdown_counts_in_the_queues_that_had_the_slow_runs() {
+        assert_eq!(after_slow_runs(60, [(1, 60), (1, 60)]), [60, 60]);
+        assert_eq!(after_slow_runs(30, [(1, 1), (1, 60)]), [1, 60]);
+        assert_eq!(after_slow_runs(50, [(2, 1), (0, 300)]), [1, 300]);
+    }
+
+    #[test]
+    fn a_slowdown_that_no_queue_has_recorded_counts_only_if_one_is_running_tasks() {
+        assert_eq!(after_slow_runs(60, [(2, 1), (0, 1)]), [60, 1]);
+        assert_eq!(after_slow_runs(60, [(1, 1), (1, 1)]), [1, 1]);
+    }
+
+    #[test]
+    fn slow_runs_that_hardly_move_the_groups_run_time_are_no_slowdown() {
+        assert_eq!(after_slow_runs(2, [(1, 1), (1, 60)]), [1, 1]);
     }
 }

@@ -161,6 +161,30 @@ fn slow_runs_of_another_queue_are_no_slowdown() {
 }
 
 #[test]
+fn a_slowdown_is_reported_while_both_queues_are_running_tasks() {
+    let group = Group::start(true);
+    let other = group.runner.client().for_queue("other").expect("a valid name");
+    other.dispatch("job", &600_000).expect("it is dispatched");
+    wait_until(|| group.runner.activity().busy == 1);
+    group.dispatch(80, 600_000);
+    wait_until(|| group.runner.activity().busy == 2);
+
+    // After a hundred runs of 5 ms, two have taken a minute each.
+    group.server.command(&[
+        "HSET",
+        HISTORY,
+        "average",
+        "1181000 100",
+        "rounds",
+        "1181000,2 2 120000000,1 100 500000",
+    ]);
+    group.server.command(&["HSET", "g:other:history:g", "average", "5000 100"]);
+    group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "120000", "job_count", "2"]);
+    let found = group.measure(2);
+    assert!(found.predicted_wait.as_secs() >= 79 * 60 / 2, "{found:?}");
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_lone_slow_run_is_no_slowdown() {
     let group = Group::start(true);

@@ -43,14 +43,16 @@ pub(crate) struct Averages {
     pub(crate) usual: Duration,
     /// The same, unless the latest runs show a change of pace; see `queue_average.lua`. Predictions use this one.
     pub(crate) recent: Duration,
+    /// Of the latest round of runs alone. Without rounds, it is the usual one.
+    pub(crate) latest: Duration,
 }
 
 impl Averages {
     /// Reads the reply of `queue_average.lua`. `None` if the queue has had no runs lately.
     pub(super) fn parse(reply: &Value) -> Option<Self> {
-        let [usual, recent] = reply.as_sequence()? else { return None };
+        let [usual, recent, latest] = reply.as_sequence()? else { return None };
         let time = |micros| unsigned(micros).map(Duration::from_micros);
-        Some(Self { usual: time(usual)?, recent: time(recent)? })
+        Some(Self { usual: time(usual)?, recent: time(recent)?, latest: time(latest)? })
     }
 }
 

@@ -1,4 +1,5 @@
--- Returns the queue's own average run time and the run time for predictions, in µs, if its history has them.
+-- Returns the queue's own average run time, the run time for predictions and that of its latest round, in µs, if its history
+-- has them.
 -- KEYS: history.
 --#include "averages.lua"
 
@@ -22,4 +23,6 @@ local function recent_run_time(average, rounds)
 end
 
 local average, rounds = parse_averages(redis.pcall('HMGET', history, 'average', 'rounds'))
-return average and {average.micros, recent_run_time(average.micros, rounds)}
+if not average then return nil end
+local latest = rounds[1] and rounds[1].micros / rounds[1].runs or average.micros
+return {average.micros, math.floor(recent_run_time(average.micros, rounds)), math.floor(latest)}
