@@ -222,12 +222,13 @@ impl<'a> InstanceLoad<'a> {
         // A long wait beside seemingly idle workers shows that the tasks are not divided evenly: another instance is dead or
         // has a lower maximum, and this one is full. Its part is then too small, so a missed target doubles the pool.
         let could_grow = |demand: &&Demand<'_>| demand.startable() > 0.0 && demand.queue.cap() > current;
-        let waited = self.demands.iter().filter(could_grow).map(Demand::waited).fold(0.0, f64::max);
         let mut busy = self.busy();
-        if waited > 2.0 * pace.within {
-            busy = busy.max(2.0 * f64::from(current));
-        } else if waited > pace.within {
-            busy = busy.max(current.into());
+        for demand in self.demands.iter().filter(could_grow) {
+            if demand.waited() > 2.0 * pace.within {
+                busy = busy.max(current.saturating_mul(2).min(demand.queue.cap()).into());
+            } else if demand.waited() > pace.within {
+                busy = busy.max(current.into());
+            }
         }
 
         let further: f64 = self.demands.iter().map(|demand| demand.further_workers(pace)).sum();
