@@ -24,7 +24,7 @@ struct Split {
 
 impl Split {
     fn with_good_sentinels(count: usize) -> Self {
-        let real = Server::with(&[&ARGS[..], &["--appendonly", "yes"]].concat());
+        let real = Server::with(&[&ARGS[..], &["--appendonly", "yes", "--appendfsync", "always"]].concat());
         let stale = Server::with(&ARGS);
         let sentinels = [sentinel_of(&stale, 0), sentinel_of(&real, 1)];
         let proxies = (0..=count).map(|number| Proxy::to(&sentinels[number.min(1)])).collect();

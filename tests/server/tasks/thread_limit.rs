@@ -120,6 +120,20 @@ fn the_limit_is_named_once_and_the_pool_grows_when_it_is_lifted() {
 }
 
 #[test]
+fn a_shrunken_pool_regains_its_configured_workers_without_room_for_spare_threads() {
+    in_own_process_with_large_stacks(|| {
+        let server = Server::start();
+        let builder = small_pool(&server.url()).capacity(|load| 1 + load.length as u32);
+        let (runner, _refusals) = start_limited(builder);
+        have_workers(&[&runner], &[1]);
+        // Too few for the six spare threads, even with the one that a worker has left.
+        leave_room_for_threads(2);
+        dispatch(&runner, 1);
+        have_workers(&[&runner], &[2]);
+    });
+}
+
+#[test]
 fn a_refusal_takes_none_of_the_configured_workers() {
     in_own_process_with_large_stacks(|| {
         let server = Server::start();
