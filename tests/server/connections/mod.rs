@@ -11,6 +11,7 @@ mod outages;
 mod recovery;
 mod removed_nodes;
 mod rotation;
+mod script_calls;
 mod scripts;
 mod sentinels;
 mod stale_sentinels;
