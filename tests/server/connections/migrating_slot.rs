@@ -4,7 +4,7 @@
 
 use harness::{Admin, Reply, Server, cluster};
 
-use super::script_calls::{Case, Table, changes, run, send, words};
+use super::script_calls::{Case, Table, run, send, words};
 
 /// The slot of the table's keys, which the second of two nodes has.
 const SLOT: &str = "15891";
@@ -57,7 +57,7 @@ fn a_repeat_unmarks_a_batch_that_a_failed_script_has_finished() {
     let server = Server::start();
     let node = &mut server.admin();
     let table = Table::read();
-    let case = table.cases.iter().find(|case| case.line.contains("$ONE_LEFT")).expect("a call");
+    let case = table.case("$ONE_LEFT");
     table.prepare(case, node);
     run(node, r#"HSET @records batch:other {"is_finished":true,"is_cancelled":true}"#);
 
@@ -70,4 +70,10 @@ fn call(case: &Case, node: &mut Admin) -> String {
     let reply = format!("{:?}", case.call(node));
     let before_info = reply.split("# ").next().unwrap_or_default();
     before_info.replace(|letter: char| letter.is_ascii_digit(), "")
+}
+
+/// The server's count of its writes.
+fn changes(node: &mut Admin) -> String {
+    let info = node.command(&["INFO", "persistence"]);
+    info.text().lines().find(|line| line.starts_with("rdb_changes")).expect("a count").to_owned()
 }

@@ -4,6 +4,7 @@ mod expiring_logins;
 #[cfg(target_os = "linux")]
 mod forks;
 mod hosted;
+mod late_actors;
 pub(crate) mod logins;
 mod migrating_slot;
 mod one_login;

@@ -8,7 +8,8 @@ use harness::{Admin, Reply};
 
 use crate::ASSEMBLED;
 
-const TABLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/connections/script_calls.txt");
+pub(super) const TABLE: &str =
+    concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/connections/script_calls.txt");
 
 /// The hash tag of all keys.
 const TAG: &str = "{t}";
@@ -34,14 +35,27 @@ pub(super) struct Table {
     pub(super) cases: Vec<Case>,
 }
 
+#[derive(Clone)]
 pub(super) struct Case {
     pub(super) line: String,
     pub(super) kind: String,
     pub(super) script: String,
     /// Its keys, and then its arguments.
-    values: Vec<String>,
+    pub(super) values: Vec<String>,
     /// The commands that come before it.
     setup: Vec<String>,
+    pub(super) refusals: Vec<Refusal>,
+    /// Whether a line `anyone` says that the script serves every caller.
+    pub(super) is_for_anyone: bool,
+}
+
+/// One way in which a call comes too late.
+#[derive(Clone)]
+pub(super) struct Refusal {
+    /// The commands that come between the setup and the call.
+    pub(super) takeover: Vec<String>,
+    /// The first value of the reply.
+    pub(super) reply: String,
 }
 
 impl Table {
@@ -50,7 +64,9 @@ impl Table {
         let scripts = lua_files(Path::new(ASSEMBLED));
         let mut table = Self { data: Vec::new(), cases: Vec::new() };
         let mut names = Vec::<(String, String)>::new();
-        for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        for line in
+            text.lines().map(str::trim_start).filter(|line| !line.is_empty() && !line.starts_with('#'))
+        {
             let mut full =
                 names.iter().fold(line.to_owned(), |line, (name, value)| line.replace(name, value));
             for name in line.split(' ').filter(|word| word.ends_with(".lua")) {
@@ -61,16 +77,34 @@ impl Table {
             match full.split_once(' ').expect("two words") {
                 ("data", command) => table.data.push(command.to_owned()),
                 (name, value) if name.starts_with('$') => names.push((name.to_owned(), value.to_owned())),
+                ("late", rest) => table.last_case().refusals.extend(Refusal::parse_all(rest)),
+                ("anyone", _reason) => table.last_case().is_for_anyone = true,
                 (kind, rest) => {
                     let mut commands = rest.split(" after ").map(str::to_owned);
                     let mut values = words(&commands.next().expect("a call"));
                     let script = values.remove(0);
-                    let (line, kind) = (line.to_owned(), kind.to_owned());
-                    table.cases.push(Case { line, kind, script, values, setup: commands.collect() });
+                    table.cases.push(Case {
+                        line: line.to_owned(),
+                        kind: kind.to_owned(),
+                        script,
+                        values,
+                        setup: commands.collect(),
+                        refusals: Vec::new(),
+                        is_for_anyone: false,
+                    });
                 }
             }
         }
         table
+    }
+
+    fn last_case(&mut self) -> &mut Case {
+        self.cases.last_mut().expect("a call before this line")
+    }
+
+    /// The first call whose line contains this text.
+    pub(super) fn case(&self, text: &str) -> &Case {
+        self.cases.iter().find(|case| case.line.contains(text)).expect(text)
     }
 
     /// Runs the setup, and creates the keys that are still missing. Redis would not begin the script without them.
@@ -81,7 +115,9 @@ impl Table {
         }
         for key in case.keys() {
             if node.command(&["EXISTS", key]).int() == 0 {
-                for command in self.data.iter().filter(|command| words(command).contains(key)) {
+                let name = key.replace(TAG, "@");
+                for command in self.data.iter().filter(|command| command.split(' ').any(|word| word == name))
+                {
                     run(node, command);
                 }
             }
@@ -90,13 +126,25 @@ impl Table {
 }
 
 impl Case {
-    fn keys(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn keys(&self) -> impl Iterator<Item = &String> {
         self.values.iter().take_while(|value| value.starts_with(TAG))
     }
 
     pub(super) fn call(&self, node: &mut Admin) -> Reply {
         let start = ["EVAL".to_owned(), self.script.clone(), self.keys().count().to_string()];
         send(node, [&start[..], &self.values].concat())
+    }
+}
+
+impl Refusal {
+    /// Parses what follows the word `late` in the table.
+    pub(super) fn parse_all(text: &str) -> Vec<Self> {
+        let (reply, takeovers) = text.split_once(" after ").expect("a reply and a command");
+        let parse = |commands: &str| Self {
+            takeover: commands.split(" after ").map(str::to_owned).collect(),
+            reply: reply.to_owned(),
+        };
+        takeovers.split(" or after ").map(parse).collect()
     }
 }
 
@@ -125,11 +173,4 @@ pub(super) fn send(node: &mut Admin, mut words: Vec<String>) -> Reply {
 pub(super) fn run(node: &mut Admin, command: &str) {
     let reply = send(node, words(command));
     assert!(!matches!(reply, Reply::Error(_)), "{command}: {reply:?}");
-}
-
-/// The server's count of its writes.
-pub(super) fn changes(node: &mut Admin) -> u64 {
-    let info = node.command(&["INFO", "persistence"]);
-    let count = info.text().lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:"));
-    count.expect("a count").parse().expect("a number")
 }
