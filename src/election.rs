@@ -1,10 +1,11 @@
 //! Leader election: one instance of a group holds a lease and is the leader.
 //!
-//! The guide starts at [Leader election](crate::guide::election). Most programs need only the first row.
+//! Start at [`Elector`], which shows the usual program, or at the guide's [Leader election](crate::guide::election).
+//! Most programs need only the first row.
 //!
 //! | To | Types |
 //! |---|---|
-//! | elect, and work while leading | [`Elector`], [`Builder`], [`Leadership`], [`Demotion`], [`Error`] |
+//! | elect, and work while leading | [`Elector`], [`Builder`], [`Leadership`], [`WorkResult`], [`Demotion`], [`Error`] |
 //! | connect, or test without a server | [`RedisStore`], [`Credentials`], [`Strict`], [`MemoryStore`] |
 //! | keep a former leader from doing harm | [`Fence`], [`ReleaseGuard`] |
 //! | spread many leases, or run once per period | [`Shards`], [`once_per`] |

@@ -31,57 +31,51 @@ use neighbours::JobListing;
 pub(crate) use neighbours::{GroupAddress, JobSignature};
 pub use observer::Observer;
 
-/// One instance of a group. It tries to win the group's lease, and leads while it can prove that it holds the lease.
+/// Takes part in a leader election, so that only one instance of your program does a job.
 ///
-/// All methods may be called from any thread. The election goes on whether or not you call or read anything.
-/// Dropping the elector [stops](Self::stop) it. If a panic drops it, its term [fails](Leadership::fail).
-///
-/// # Threads
-///
-/// An elector always has the first three of these threads, and starts the others as needed.
-///
-/// | Thread | Job | Ends |
-/// |---|---|---|
-/// | `tr-driver` | Makes all decisions, keeps time and sends events. Does no I/O and calls no user code. | on stop or drop |
-/// | `tr-io` | Talks to Redis | on stop or drop |
-/// | `tr-releases` | Listens for release notifications on its own connection | on stop or drop |
-/// | `tr-callbacks` | Calls `on_promote` and `on_demote` | after the last callback |
-/// | `tr-reports` | Calls `on_error` and `on_new_leader` | after the last callback |
-/// | `tr-log`, `tr-wake`, `tr-drop` | Call the logger, the wakers of `ended()` and the destructors of jobs' errors for the other threads. If the system refuses the thread, the caller does that itself. | 50 ms after the last call |
-/// | `tr-lead` | Runs the work of `lead`, `service` or `every` for one term | when the work returns |
-/// | `tr-spawn` | Runs one job of [`Leadership::spawn`] | when the job returns |
-/// | `tr-interrupt` | Waits beside one call of [`Leadership::interruptible`], and wakes it | when that call returns |
-/// | `tr-shards` | For `Shards` only: updates the membership on its own connection, and assigns shards | on stop or drop |
-/// | `tr-sentinel` | Polls one Sentinel every 200 ms for a failover. Clones of a store share these threads. | when no connection needs it |
-/// | `tr-lookup` | Resolves a host name when connecting, and every 5 s while the connection is in use | after the lookup, which cannot be interrupted |
-/// | `tr-credentials`, `tr-authorities` | Call the credentials closure, and load the system's CA certificates | when that is done |
-/// | `tr-tls-files` | Reads certificates and keys again for a new connection. Clones of a `Tls` share this thread, and a stop does not wait for it. | when that is done |
-///
-/// # Examples
+/// All electors with the same *group* name compete for a *lease*, a Redis key that expires unless it is renewed. The one that
+/// holds it leads. One unbroken period of leadership is a *term*.
 ///
 /// ```
-/// use std::time::Duration;
+/// use std::{sync::mpsc, time::Duration};
 /// use taskrunner::election::{Elector, MemoryStore};
 ///
-/// let store = MemoryStore::new();
-/// let one = Elector::builder(store.clone(), "demo").start()?;
-/// one.wait_for_leadership(Duration::from_secs(1))?;
-/// let two = Elector::builder(store, "demo").ttl(Duration::from_secs(1)).start()?;
-/// assert!(one.is_leader() && !two.is_leader());
-/// one.stop()?;
-/// assert!(!one.is_leader());
-/// # Ok::<(), taskrunner::election::Error>(())
+/// let store = MemoryStore::new(); // In production, a URL such as "redis://127.0.0.1:6379".
+/// let (outbox, sent) = mpsc::channel();
+/// let elector = Elector::builder(store, "invoices")
+///     .heartbeat(Duration::from_secs(30)) // Hands over if the job hangs.
+///     .lead(move |leadership| {
+///         loop {
+///             leadership.alive();
+///             outbox.send("an invoice")?;
+///             leadership.sleep(Duration::from_secs(2))?; // Fails once the term has ended.
+///         }
+///     })
+///     .start()?;
+///
+/// // The rest of your program runs here, on every instance.
+/// assert_eq!(sent.recv_timeout(Duration::from_secs(10))?, "an invoice");
+/// elector.stop()?; // Waits for the job, and hands over.
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// The compiler warns about an elector that is not kept:
+/// Keep the elector in a variable, because dropping it [stops](Self::stop) it. If a panic drops it, its term
+/// [fails](Leadership::fail).
 ///
-/// ```compile_fail
-/// #![deny(unused_must_use)]
-/// use taskrunner::election::{Elector, MemoryStore};
+/// # Methods by purpose
 ///
-/// Elector::builder(MemoryStore::new(), "demo").start()?;
-/// # Ok::<(), taskrunner::election::Error>(())
-/// ```
+/// - **Start and stop:** [`builder`](Self::builder), [`stop`](Self::stop) and [`run`](Self::run). Jobs, callbacks and
+///   options are set on the [`Builder`].
+/// - **Ask who leads:** [`is_leader`](Self::is_leader), [`leadership`](Self::leadership),
+///   [`wait_for_leadership`](Self::wait_for_leadership) and [`current_leader`](Self::current_leader).
+/// - **Receive changes on a channel:** [`on_promote`](Self::on_promote), [`on_demote`](Self::on_demote),
+///   [`on_error`](Self::on_error) and [`events`](Self::events).
+/// - **Hand over without stopping:** [`step_down`](Self::step_down) and [`set_candidate`](Self::set_candidate).
+/// - **Monitor:** [`health`](Self::health), [`status`](Self::status) and [`metrics`](Self::metrics).
+///
+/// All methods may be called from any thread. The election runs on [background threads](crate::guide::design#threads),
+/// and goes on whether or not you call or read anything.
+#[doc(alias("lock", "distributed lock", "mutex", "singleton", "LeaderElector"))]
 #[must_use = "dropping an elector stops it, so it would never lead; keep it in a variable"]
 pub struct Elector {
     stopper: Stopper,
@@ -95,188 +89,70 @@ pub struct Elector {
     in_run: Mutex<()>,
 }
 
+/// # Starting and stopping
 impl Elector {
-    /// Configures an elector of this group.
+    /// Configures an elector of this group. Give each job its own group.
     ///
     /// `store` is a Redis URL, a store, or a `redis::Client` or `redis::ConnectionInfo` whose settings are copied. If it
     /// is invalid, [`start`](Builder::start) returns the error.
+    ///
+    /// The [example above](Self) is the usual program, and [`Builder`] has the other kinds of job.
     pub fn builder(store: impl IntoLeaseStore, group: impl Into<String>) -> Builder {
         Builder::new(store.into_store(), group.into())
     }
 
-    /// The group, and this instance's id in it.
-    #[cfg(feature = "runner")]
-    pub(crate) fn identity(&self) -> (&Group, &InstanceId) {
-        (&self.election.group, &self.runtime.id)
-    }
-
-    /// Whether the calling thread belongs to this elector, so that [`stop`](Self::stop) does not wait for it.
-    #[cfg(feature = "runner")]
-    pub(crate) fn is_called_within(&self) -> bool {
-        self.runtime.owner.role_of_caller().is_some()
-    }
-
-    /// Fails in a forked child.
-    #[cfg(feature = "runner")]
-    pub(crate) fn check_process(&self) -> Result<(), Error> {
-        self.runtime.owner.check_process()
-    }
-
-    /// Ends the elector as if an I/O thread had panicked.
-    #[cfg(all(test, feature = "runner"))]
-    pub(crate) fn die(&self) {
-        self.runtime.driver.lose_io();
-    }
-
-    /// Whether this instance leads now. Every call compares the term's deadline with the clock.
-    #[must_use]
-    pub fn is_leader(&self) -> bool {
-        self.election.shared.is_leader()
-    }
-
-    /// The present term, if this instance leads now. Never blocks.
-    #[must_use]
-    pub fn leadership(&self) -> Option<Leadership> {
-        self.election.shared.leadership()
-    }
-
-    /// Waits until this instance leads.
+    /// Ends the election: this instance gives up leadership, releases its lease and ends its threads. After the call it
+    /// sends nothing more to the store.
+    ///
+    /// Call it on SIGTERM, so that another instance takes over at once. To hand over and stay in the election, use
+    /// [`step_down`](Self::step_down).
+    ///
+    /// The call blocks for at most two call limits (4 s or less), and before that for the grace period of leader work,
+    /// [guards](Leadership::hold_release) and [callbacks](Builder::wait_for_callbacks). In this time it also waits for a
+    /// callback that is running. If the store answers, the call takes one or two round trips after the work has returned.
+    /// On a very busy machine it can take 0.8 s longer, and a slow logger or waker can add 250 ms each.
+    ///
+    /// The error counts the threads that are stuck in your code or in a DNS lookup, except for lookups that only watch
+    /// for a failover, and background refreshes of a login [with a lifetime](super::Credentials::valid_for). A logger, waker
+    /// or error destructor that is stuck is left behind after at most 250 ms each, and is not an error.
+    ///
+    /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except
+    /// that more threads may have ended. After a call that has waited in vain, they hardly wait. From the leader work it
+    /// only ends the term. The same applies to a callback if the elector uses guards or `wait_for_callbacks(true)`. From any
+    /// other callback it waits for the release, but not for the callbacks.
     ///
     /// # Errors
     ///
-    /// - [`Timeout`](ErrorKind::Timeout) after the timeout. If Redis is refusing this instance or is unreachable, that
-    ///   error is the [source](std::error::Error::source).
-    /// - [`Stopped`](ErrorKind::Stopped) if the elector was stopped cleanly.
-    /// - The error that [`stop`](Self::stop) returned, if the stop failed.
+    /// - Why the lease could not be released. It expires within ttl.
+    /// - [`Overrun`](ErrorKind::Overrun) if threads still run, or a guard has outlived its grace period.
     /// - [`Crashed`](ErrorKind::Crashed) if a thread of the elector has panicked.
-    /// - [`Overrun`](ErrorKind::Overrun) while the leader work of an earlier term runs after its grace period. Until it
-    ///   returns, this instance does not contend.
-    /// - [`Permanent`](ErrorKind::Permanent), only without a timeout: the store refuses this instance, for example because the
-    ///   password is wrong. The elector goes on trying, in case somebody fixes the cause.
-    pub fn wait_for_leadership(&self, timeout: impl Into<Option<Duration>>) -> Result<Leadership, Error> {
-        self.stopper.note_kept();
-        self.runtime.owner.check_process()?;
-        match timeout.into() {
-            Some(timeout) => self.election.shared.wait(Some(timeout)),
-            // Without a timeout, a permanent error must end the wait, or the caller could block for ever.
-            None => self.election.shared.wait_until_obstacle(),
-        }
-    }
-
-    /// Subscribes to all events. The subscription begins with the present state: `Promoted` if this instance leads, and
-    /// `LeaderChanged`.
-    ///
-    /// It holds 256 events. A receiver that falls behind gets [`Event::Missed`] in place of the dropped events, and then
-    /// the present state. After [`Event::Stopped`] the channel disconnects. If a thread of the elector has panicked, it
-    /// disconnects without that event.
-    #[must_use]
-    pub fn events(&self) -> Receiver<Event> {
-        let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
-        let subscriber = Subscriber::new(sender, Arc::clone(&self.election.shared));
-        self.election.commands.send(Command::Subscribe(subscriber));
-        receiver
-    }
-
-    /// A channel that holds the last promotion, until it is received or the term ends.
-    ///
-    /// The channel disconnects when the elector stops. `select!` then gets an error from it at once, every time, so end your
-    /// loop on that error.
-    ///
-    /// All receivers of one elector share the channel, so each promotion is received once. Use
-    /// [`events`](Self::events) for several listeners.
-    ///
-    /// If the reader starts your job, let it own the elector, so that its panic ends the candidacy. Once you have received a
-    /// promotion, each later one that stays unread for 2 s is logged as a warning.
     ///
     /// # Examples
     ///
     /// ```
-    /// use taskrunner::crossbeam_channel::select;
+    /// use std::time::Duration;
     /// use taskrunner::election::{Elector, MemoryStore};
     ///
-    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
-    /// let on_promote = elector.on_promote();
-    /// let on_demote = elector.on_demote();
-    /// let reader = std::thread::spawn(move || loop {
-    ///     select! {
-    ///         recv(on_promote) -> leadership => {
-    ///             let Ok(leadership) = leadership else { break };
-    ///             println!("I lead, with token {}", leadership.token());
-    ///         }
-    ///         recv(on_demote) -> demotion => {
-    ///             let Ok(demotion) = demotion else { break };
-    ///             println!("I no longer lead: {}", demotion.reason);
-    ///         }
-    ///     }
-    /// });
-    /// elector.wait_for_leadership(None)?;
-    /// elector.stop()?;
-    /// reader.join().expect("the stop has ended its loop");
-    /// # Ok::<(), taskrunner::election::Error>(())
+    /// let store = MemoryStore::new();
+    /// let old = Elector::builder(&store, "invoices").start()?;
+    /// old.wait_for_leadership(Duration::from_secs(10))?;
+    /// let new = Elector::builder(&store, "invoices").start()?;
+    /// assert!(old.is_leader() && !new.is_leader());
+    ///
+    /// old.stop()?;
+    /// new.wait_for_leadership(Duration::from_secs(10))?;
+    /// assert!(!old.is_leader());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[must_use]
-    pub fn on_promote(&self) -> Receiver<Leadership> {
-        self.receivers.promote.clone()
+    #[doc(alias("shutdown", "close", "unlock"))]
+    pub fn stop(&self) -> Result<(), Error> {
+        // Another job may use the group from now on, without a warning.
+        locked(&self.listing).take();
+        self.stopper.stop()
     }
 
-    /// A channel that holds the last demotion, until it is received or the next term begins. Receivers share it, as with
-    /// [`on_promote`](Self::on_promote).
-    ///
-    /// The channel disconnects when the elector stops, so end your loop on an error. The last demotion can still be
-    /// received, but `select!` may see another channel's disconnect first. So treat the end of such a loop as a demotion.
-    ///
-    /// A slow reader can get two promotions without the demotion between them, which is logged once as a warning. If you
-    /// need every change in order, use [`events`](Self::events).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use taskrunner::election::{Elector, MemoryStore};
-    ///
-    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
-    /// let on_demote = elector.on_demote();
-    /// let reader = std::thread::spawn(move || {
-    ///     while let Ok(demotion) = on_demote.recv() {
-    ///         println!("I no longer lead: {}", demotion.reason);
-    ///     }
-    /// });
-    /// elector.wait_for_leadership(None)?;
-    /// elector.stop()?;
-    /// reader.join().expect("the stop has ended its loop");
-    /// # Ok::<(), taskrunner::election::Error>(())
-    /// ```
-    #[must_use]
-    pub fn on_demote(&self) -> Receiver<Demotion> {
-        self.receivers.demotions()
-    }
-
-    /// A channel that holds the last 16 errors. Receivers share it, as with [`on_promote`](Self::on_promote).
-    ///
-    /// The channel disconnects when the elector stops, so end your loop when receiving fails.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use taskrunner::election::{Elector, MemoryStore};
-    ///
-    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
-    /// let on_error = elector.on_error();
-    /// let reader = std::thread::spawn(move || {
-    ///     while let Ok(error) = on_error.recv() {
-    ///         eprintln!("election: {error}");
-    ///     }
-    /// });
-    /// elector.wait_for_leadership(None)?;
-    /// elector.stop()?;
-    /// reader.join().expect("the stop has ended its loop");
-    /// # Ok::<(), taskrunner::election::Error>(())
-    /// ```
-    #[must_use]
-    pub fn on_error(&self) -> Receiver<Error> {
-        self.receivers.error.clone()
-    }
-
-    /// Runs leader work on the calling thread whenever this instance leads, until the elector is stopped.
+    /// Runs leader work on the calling thread whenever this instance leads, until the elector is stopped. Choose it over
+    /// [`Builder::lead`] if the work borrows local variables or is not `Send`.
     ///
     /// The work must return when its term ends: use [`Leadership::lost`] or [`Leadership::check`]. The elector waits
     /// for it as described at [`Builder::lead`].
@@ -295,6 +171,32 @@ impl Elector {
     ///   logs a warning at once if the elector has other work.
     /// - [`Overrun`](ErrorKind::Overrun) and [`Crashed`](ErrorKind::Crashed) as from
     ///   [`wait_for_leadership`](Self::wait_for_leadership). As after a panic, terms then fail until `run` is called again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::{sync::mpsc, thread, time::Duration};
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = &Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let (signal, signals) = mpsc::channel();
+    /// let mut invoices = 0;
+    /// thread::scope(|scope| {
+    ///     scope.spawn(move || {
+    ///         _ = signals.recv_timeout(Duration::from_secs(10));
+    ///         elector.stop() // Makes `run` return.
+    ///     });
+    ///     elector.run(|leadership| {
+    ///         loop {
+    ///             invoices += 1;
+    ///             _ = signal.send(()); // Stands for Ctrl-C.
+    ///             leadership.sleep(Duration::from_secs(2))?;
+    ///         }
+    ///     })
+    /// })?;
+    /// assert!(invoices > 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn run(&self, mut work: impl FnMut(Leadership) -> WorkResult) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
         let in_run = self.in_run.try_lock();
@@ -328,56 +230,82 @@ impl Elector {
             leadership.lost().recv().ok();
         }
     }
+}
 
-    /// The present state of this instance. Never blocks.
+/// # Asking who leads
+impl Elector {
+    /// Whether this instance leads now. To do work on the answer, use [`leadership`](Self::leadership) instead, which lets
+    /// you hold the release back.
+    ///
+    /// Every call compares the term's deadline with the clock, and does no I/O. [`stop`](Self::stop) has an example.
     #[must_use]
-    pub fn status(&self) -> Status {
-        let mut status = self.election.shared.status();
-        // A stuck callback is an overrun too, but only the callbacks' queue knows of it.
-        if status.overrun.is_none()
-            && let Some(callback_queue) = &self.runtime.calls
-        {
-            status.overrun = callback_queue.overrun();
-        }
-        status
+    pub fn is_leader(&self) -> bool {
+        self.election.shared.is_leader()
     }
 
-    /// Whether this process should go on, for a liveness probe. Blocks for at most two seconds, usually for microseconds.
+    /// The present term, if this instance leads now. Never blocks.
     ///
-    /// An unreachable store does not fail this check, because the probe would then restart every process during the
-    /// outage. Use [`Status::failing_since`] to detect an outage.
+    /// # Examples
+    ///
+    /// One step of a loop that every instance runs:
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// fn step(elector: &Elector, outbox: &mut Vec<&str>) {
+    ///     if let Some(leadership) = elector.leadership()
+    ///         && let Ok(_guard) = leadership.hold_release() // A handover waits for this block.
+    ///     {
+    ///         outbox.push("an invoice");
+    ///     }
+    /// }
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let mut outbox = Vec::new();
+    /// elector.wait_for_leadership(Duration::from_secs(10))?;
+    /// step(&elector, &mut outbox);
+    /// elector.stop()?;
+    /// step(&elector, &mut outbox);
+    /// assert_eq!(outbox, ["an invoice"]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "try_lock")]
+    #[must_use]
+    pub fn leadership(&self) -> Option<Leadership> {
+        self.election.shared.leadership()
+    }
+
+    /// Waits until this instance leads. `timeout` is a `Duration`, or `None` for no limit. [`stop`](Self::stop) has an example.
+    ///
+    /// **Your job and callbacks may not have started when this returns**, since they run on other threads. If you stop the
+    /// elector right away, the job may never run. In a test, wait for a message from the job, as the [first example](Self) does.
     ///
     /// # Errors
     ///
-    /// - [`Crashed`](ErrorKind::Crashed) if a thread that decides or talks to the store has panicked, or the process has
-    ///   forked since the start.
-    /// - [`Timeout`](ErrorKind::Timeout) if the thread that decides does not respond.
-    /// - [`Overrun`](ErrorKind::Overrun) if leader work, a guard or a callback has outlived its grace period and not
-    ///   ended yet, or if [`stop`](Self::stop) left a lease to expire for that reason.
-    /// - [`Overrun`](ErrorKind::Overrun) for good after a panic in a service's stop or in an
-    ///   [awaited](Builder::wait_for_callbacks) `on_demote`, since the job may still run. If the job was
-    ///   [spawned](Leadership::spawn) or held a [guard](Leadership::hold_release), its end is known, and the instance recovers.
-    pub fn health(&self) -> Result<(), Error> {
-        self.runtime.owner.check_process()?;
-        let responds = self.runtime.driver.ping(PING_LIMIT);
-        // After a stop or a crash the driver does not respond either, but that is no hang.
-        let has_ended = || self.election.shared.outcome().is_some();
-        if !responds && !has_ended() {
-            return Err(Error::hangs(self.election.group.name()));
-        }
-        self.runtime.check_health()
-    }
-
-    /// Metrics in the text format of Prometheus, for an endpoint of your own. Never blocks.
-    ///
-    /// All of them exist from the start, on followers, too. `leader_election_master_status` is the gauge that client-go has.
-    #[must_use]
-    pub fn metrics(&self) -> String {
+    /// - [`Timeout`](ErrorKind::Timeout) after the timeout. If Redis is refusing this instance or is unreachable, that
+    ///   error is the [source](std::error::Error::source).
+    /// - [`Stopped`](ErrorKind::Stopped) if the elector was stopped cleanly.
+    /// - The error that [`stop`](Self::stop) returned, if the stop failed.
+    /// - [`Crashed`](ErrorKind::Crashed) if a thread of the elector has panicked.
+    /// - [`Overrun`](ErrorKind::Overrun) while the leader work of an earlier term runs after its grace period. Until it
+    ///   returns, this instance does not contend.
+    /// - [`Permanent`](ErrorKind::Permanent), only without a timeout: the store refuses this instance, for example because the
+    ///   password is wrong. The elector goes on trying, in case somebody fixes the cause.
+    #[doc(alias("campaign", "acquire"))]
+    pub fn wait_for_leadership(&self, timeout: impl Into<Option<Duration>>) -> Result<Leadership, Error> {
         self.stopper.note_kept();
-        self.election.shared.metrics(self.election.group.name(), self.runtime.reports.dropped_errors())
+        self.runtime.owner.check_process()?;
+        match timeout.into() {
+            Some(timeout) => self.election.shared.wait(Some(timeout)),
+            // Without a timeout, a permanent error must end the wait, or the caller could block for ever.
+            None => self.election.shared.wait_until_obstacle(),
+        }
     }
 
-    /// Asks the store who leads. Blocks for about one round trip, and for at most two call limits (4 s or less).
+    /// Asks the store who leads. For the last known leader, which takes no I/O, use [`status`](Self::status).
+    ///
+    /// The call blocks for about one round trip, and for at most two call limits (4 s or less).
     ///
     /// While this instance still holds the lease of a term that has ended, the answer names no leader.
     ///
@@ -387,6 +315,23 @@ impl Elector {
     ///
     /// - [`Timeout`](ErrorKind::Timeout) if the elector's own threads do not answer in time.
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let store = MemoryStore::new();
+    /// let first = Elector::builder(&store, "api").metadata("10.0.0.1:8080").start()?;
+    /// first.wait_for_leadership(Duration::from_secs(10))?;
+    /// let second = Elector::builder(&store, "api").metadata("10.0.0.2:8080").start()?;
+    ///
+    /// let leader = second.current_leader()?.leader.ok_or("nobody leads")?;
+    /// assert_eq!(leader.id, first.id());
+    /// assert_eq!(leader.metadata.as_deref(), Some("10.0.0.1:8080"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn current_leader(&self) -> Result<Inspection, Error> {
         self.stopper.note_kept();
         self.runtime.owner.check_process()?;
@@ -406,6 +351,351 @@ impl Elector {
             }
             previous_was_late = is_late;
         }
+    }
+}
+
+/// # Channels
+///
+/// These are channels of [`crossbeam_channel`](crate::crossbeam_channel), which this crate re-exports. A handover does not
+/// wait for their reader, so start a job with [`Leadership::spawn`].
+impl Elector {
+    /// A channel that holds the last promotion, until it is received or the term ends. For a callback, use
+    /// [`Builder::on_promote`].
+    ///
+    /// The channel disconnects when the elector stops. `select!` then gets an error from it at once, every time, so end your
+    /// loop on that error.
+    ///
+    /// All receivers of one elector share the channel, so each promotion is received once. Use
+    /// [`events`](Self::events) for several listeners.
+    ///
+    /// If the reader starts your job, let it own the elector, so that its panic ends the candidacy. Once you have received a
+    /// promotion, each later one that stays unread for 2 s is logged as a warning.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::crossbeam_channel::{select, unbounded};
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let (promotions, demotions, errors) = (elector.on_promote(), elector.on_demote(), elector.on_error());
+    /// let (signal, signals) = unbounded();
+    /// loop {
+    ///     select! {
+    ///         recv(promotions) -> leadership => {
+    ///             let signal = signal.clone();
+    ///             leadership?.spawn(move |leadership| {
+    ///                 println!("sending invoices with token {}", leadership.token());
+    ///                 Ok(signal.send(())?) // Stands for Ctrl-C.
+    ///             });
+    ///         }
+    ///         recv(demotions) -> demotion => println!("no longer leads: {}", demotion?.reason),
+    ///         recv(errors) -> error => eprintln!("election error: {}", error?),
+    ///         recv(signals) -> _ => break,
+    ///     }
+    /// }
+    /// elector.stop()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn on_promote(&self) -> Receiver<Leadership> {
+        self.receivers.promote.clone()
+    }
+
+    /// A channel that holds the last demotion, until it is received or the next term begins. Receivers share it, as with
+    /// [`on_promote`](Self::on_promote). For a callback, use [`Builder::on_demote`].
+    ///
+    /// The channel disconnects when the elector stops, so end your loop on an error. The last demotion can still be
+    /// received, but `select!` may see another channel's disconnect first. So treat the end of such a loop as a demotion.
+    ///
+    /// A slow reader can get two promotions without the demotion between them, which is logged once as a warning. If you
+    /// need every change in order, use [`events`](Self::events).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::{thread, time::Duration};
+    /// use taskrunner::election::{Elector, MemoryStore, Reason};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let demotions = elector.on_demote();
+    /// let reader = thread::spawn(move || Vec::from_iter(demotions.iter().map(|demotion| demotion.reason)));
+    /// elector.wait_for_leadership(Duration::from_secs(10))?;
+    /// elector.stop()?;
+    /// assert_eq!(reader.join().expect("the stop has ended its loop"), [Reason::Stopped]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn on_demote(&self) -> Receiver<Demotion> {
+        self.receivers.demotions()
+    }
+
+    /// A channel that holds the last 16 errors. Receivers share it, as with [`on_promote`](Self::on_promote).
+    /// For a callback, use [`Builder::on_error`].
+    ///
+    /// The channel disconnects when the elector stops, so end your loop when receiving fails.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices")
+    ///     .lead(|_| Err("the disk is full".into()))
+    ///     .start()?;
+    /// let error = elector.on_error().recv_timeout(Duration::from_secs(10))?;
+    /// assert!(error.to_string().contains("the disk is full"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[must_use]
+    pub fn on_error(&self) -> Receiver<Error> {
+        self.receivers.error.clone()
+    }
+
+    /// Subscribes to all events, in order. Choose it over [`on_promote`](Self::on_promote) and
+    /// [`on_demote`](Self::on_demote) if you need every change, or have several readers.
+    ///
+    /// The subscription begins with the present state: `Promoted` if this instance leads, and `LeaderChanged`.
+    ///
+    /// It holds 256 events. A receiver that falls behind gets [`Event::Missed`] in place of the dropped events, and then
+    /// the present state. After [`Event::Stopped`] the channel disconnects. If a thread of the elector has panicked, it
+    /// disconnects without that event.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{Elector, Event, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let mut changes = Vec::new();
+    /// for event in elector.events() {
+    ///     match event {
+    ///         Event::Promoted(_) => {
+    ///             changes.push("promoted");
+    ///             elector.stop()?; // Stands for a shutdown, which ends the loop.
+    ///         }
+    ///         Event::Demoted(_) => changes.push("demoted"),
+    ///         _ => {}
+    ///     }
+    /// }
+    /// assert_eq!(changes, ["promoted", "demoted"]);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias("subscribe", "watch"))]
+    #[must_use]
+    pub fn events(&self) -> Receiver<Event> {
+        let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
+        let subscriber = Subscriber::new(sender, Arc::clone(&self.election.shared));
+        self.election.commands.send(Command::Subscribe(subscriber));
+        receiver
+    }
+}
+
+/// # Handing over
+impl Elector {
+    /// Gives up leadership, if this instance leads, and does not contend for `pause`. To stay out until further notice, use
+    /// [`set_candidate`](Self::set_candidate). From inside a job, use [`Leadership::step_down`], which does not block.
+    ///
+    /// The pause starts when the clean-up has ended.
+    ///
+    /// After `Ok(())` this instance does not lead and has released the lease. The call blocks until then: for at most two
+    /// call limits (4 s or less), and before that for the grace period of leader work, [guards](Leadership::hold_release)
+    /// and [callbacks](Builder::wait_for_callbacks). From the leader work, and from a callback as described at
+    /// [`stop`](Self::stop), it only ends the term, because the release waits for the caller.
+    ///
+    /// # Errors
+    ///
+    /// In every case this instance does not lead.
+    ///
+    /// - Why the lease could not be released. It expires within ttl.
+    /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let store = MemoryStore::new();
+    /// let first = Elector::builder(&store, "invoices").start()?;
+    /// first.wait_for_leadership(Duration::from_secs(10))?;
+    /// let second = Elector::builder(&store, "invoices").start()?;
+    ///
+    /// first.step_down(Duration::from_secs(60))?;
+    /// second.wait_for_leadership(Duration::from_secs(10))?;
+    /// assert!(!first.is_leader());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias("resign", "release"))]
+    pub fn step_down(&self, pause: Duration) -> Result<(), Error> {
+        self.stopper.note_kept();
+        self.step_down_after(None, pause)
+    }
+
+    /// Drains this instance, or makes it a candidate again. To stay out for a fixed time, use
+    /// [`step_down`](Self::step_down).
+    ///
+    /// With `false`, it hands over as by [`step_down`](Self::step_down), blocking for as long, and does not contend until
+    /// this is called with `true`. Meanwhile it keeps track of the leader. With `true`, the call does not wait for the
+    /// store, and never takes the lease from a leader.
+    ///
+    /// # Errors
+    ///
+    /// As [`step_down`](Self::step_down). The instance is drained even if its lease could not be released.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "search").candidate(false).start()?;
+    /// // Warm up here, and only then contend.
+    /// elector.set_candidate(true)?;
+    /// elector.wait_for_leadership(Duration::from_secs(10))?;
+    ///
+    /// elector.set_candidate(false)?;
+    /// assert!(!elector.is_leader());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias("drain", "pause"))]
+    pub fn set_candidate(&self, is_candidate: bool) -> Result<(), Error> {
+        self.stopper.note_kept();
+        self.runtime.owner.check_process()?;
+        let (done, answer) = bounded(1);
+        self.election.commands.send(Command::SetCandidate { is_candidate, done: Some(done) });
+        self.wait_for_release(&answer)
+    }
+}
+
+/// # Monitoring
+impl Elector {
+    /// Whether this process should go on, for a liveness probe. Blocks for at most two seconds, usually for microseconds.
+    ///
+    /// An unreachable store does not fail this check, because the probe would then restart every process during the
+    /// outage. Use [`Status::failing_since`] to detect an outage.
+    ///
+    /// # Errors
+    ///
+    /// - [`Crashed`](ErrorKind::Crashed) if a thread that decides or talks to the store has panicked, or the process has
+    ///   forked since the start.
+    /// - [`Timeout`](ErrorKind::Timeout) if the thread that decides does not respond.
+    /// - [`Overrun`](ErrorKind::Overrun) if leader work, a guard or a callback has outlived its grace period and not
+    ///   ended yet, or if [`stop`](Self::stop) left a lease to expire for that reason.
+    /// - [`Overrun`](ErrorKind::Overrun) for good after a panic in a service's stop or in an
+    ///   [awaited](Builder::wait_for_callbacks) `on_demote`, since the job may still run. If the job was
+    ///   [spawned](Leadership::spawn) or held a [guard](Leadership::hold_release), its end is known, and the instance recovers.
+    ///
+    /// # Examples
+    ///
+    /// The answers of an HTTP server for operators:
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// fn respond(elector: &Elector, path: &str) -> (u16, String) {
+    ///     match path {
+    ///         "/health" => match elector.health() {
+    ///             Ok(()) => (200, "ok".into()),
+    ///             Err(error) => (500, error.to_string()),
+    ///         },
+    ///         "/role" => (200, elector.status().role.to_string()),
+    ///         "/metrics" => (200, elector.metrics()),
+    ///         _ => (404, String::new()),
+    ///     }
+    /// }
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// elector.wait_for_leadership(Duration::from_secs(10))?;
+    /// assert_eq!(respond(&elector, "/health").0, 200);
+    /// assert_eq!(respond(&elector, "/role").1, "leader");
+    /// assert!(respond(&elector, "/metrics").1.contains("leader_election_master_status"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "liveness")]
+    pub fn health(&self) -> Result<(), Error> {
+        self.runtime.owner.check_process()?;
+        let responds = self.runtime.driver.ping(PING_LIMIT);
+        // After a stop or a crash the driver does not respond either, but that is no hang.
+        let has_ended = || self.election.shared.outcome().is_some();
+        if !responds && !has_ended() {
+            return Err(Error::hangs(self.election.group.name()));
+        }
+        self.runtime.check_health()
+    }
+
+    /// The present state of this instance, with the last known leader. Never blocks. To ask the store who leads, use
+    /// [`current_leader`](Self::current_leader).
+    ///
+    /// [`health`](Self::health) has an example.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let mut status = self.election.shared.status();
+        // A stuck callback is an overrun too, but only the callbacks' queue knows of it.
+        if status.overrun.is_none()
+            && let Some(callback_queue) = &self.runtime.calls
+        {
+            status.overrun = callback_queue.overrun();
+        }
+        status
+    }
+
+    /// Metrics in the text format of Prometheus, for an endpoint of your own. Never blocks.
+    ///
+    /// All of them exist from the start, on followers, too. `leader_election_master_status` is the gauge that client-go has.
+    ///
+    /// [`health`](Self::health) has an example.
+    #[doc(alias = "prometheus")]
+    #[must_use]
+    pub fn metrics(&self) -> String {
+        self.stopper.note_kept();
+        self.election.shared.metrics(self.election.group.name(), self.runtime.reports.dropped_errors())
+    }
+
+    /// The id of this instance. It is the lease's value while this instance holds the lease.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        self.runtime.id.as_str()
+    }
+
+    /// The name of the group.
+    #[must_use]
+    pub fn group(&self) -> &str {
+        self.election.group.name()
+    }
+
+    /// The lease key of the group.
+    #[must_use]
+    pub fn key(&self) -> &str {
+        self.election.group.lease()
+    }
+}
+
+impl Elector {
+    /// The group, and this instance's id in it.
+    #[cfg(feature = "runner")]
+    pub(crate) fn identity(&self) -> (&Group, &InstanceId) {
+        (&self.election.group, &self.runtime.id)
+    }
+
+    /// Whether the calling thread belongs to this elector, so that [`stop`](Self::stop) does not wait for it.
+    #[cfg(feature = "runner")]
+    pub(crate) fn is_called_within(&self) -> bool {
+        self.runtime.owner.role_of_caller().is_some()
+    }
+
+    /// Fails in a forked child.
+    #[cfg(feature = "runner")]
+    pub(crate) fn check_process(&self) -> Result<(), Error> {
+        self.runtime.owner.check_process()
+    }
+
+    /// Ends the elector as if an I/O thread had panicked.
+    #[cfg(all(test, feature = "runner"))]
+    pub(crate) fn die(&self) {
+        self.runtime.driver.lose_io();
     }
 
     fn look_once(&self, deadline: Instant) -> Result<Inspection, Error> {
@@ -432,48 +722,12 @@ impl Elector {
         }
     }
 
-    /// Gives up leadership, if this instance leads, and does not contend for `pause`. The pause starts when
-    /// the clean-up has ended.
-    ///
-    /// After `Ok(())` this instance does not lead and has released the lease. The call blocks until then: for at most two
-    /// call limits (4 s or less), and before that for the grace period of leader work, [guards](Leadership::hold_release)
-    /// and [callbacks](Builder::wait_for_callbacks). From the leader work, and from a callback as described at
-    /// [`stop`](Self::stop), it only ends the term, because the release waits for the caller.
-    ///
-    /// # Errors
-    ///
-    /// In every case this instance does not lead.
-    ///
-    /// - Why the lease could not be released. It expires within ttl.
-    /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
-    pub fn step_down(&self, pause: Duration) -> Result<(), Error> {
-        self.stopper.note_kept();
-        self.step_down_after(None, pause)
-    }
-
     /// As [`step_down`](Self::step_down), and with a `failure` the term is recorded as failed.
     pub(crate) fn step_down_after(&self, failure: Option<&str>, pause: Duration) -> Result<(), Error> {
         let failure = failure.map(|message| Error::new(ErrorKind::Failed, message));
         self.runtime.owner.check_process()?;
         let (done, answer) = bounded(1);
         self.election.commands.send(Command::StepDown { pause, failure, done });
-        self.wait_for_release(&answer)
-    }
-
-    /// Drains this instance, or makes it a candidate again.
-    ///
-    /// With `false`, it hands over as by [`step_down`](Self::step_down), blocking for as long, and does not contend until
-    /// this is called with `true`. Meanwhile it keeps track of the leader. With `true`, the call does not wait for the
-    /// store, and never takes the lease from a leader.
-    ///
-    /// # Errors
-    ///
-    /// As [`step_down`](Self::step_down). The instance is drained even if its lease could not be released.
-    pub fn set_candidate(&self, is_candidate: bool) -> Result<(), Error> {
-        self.stopper.note_kept();
-        self.runtime.owner.check_process()?;
-        let (done, answer) = bounded(1);
-        self.election.commands.send(Command::SetCandidate { is_candidate, done: Some(done) });
         self.wait_for_release(&answer)
     }
 
@@ -497,52 +751,6 @@ impl Elector {
                 Err(self.timeout_error(message))
             }
         }
-    }
-
-    /// Ends the election: this instance gives up leadership, releases its lease and ends its threads. After the call it
-    /// sends nothing more to the store.
-    ///
-    /// The call blocks for at most two call limits (4 s or less), and before that for the grace period of leader work,
-    /// [guards](Leadership::hold_release) and [callbacks](Builder::wait_for_callbacks). In this time it also waits for a
-    /// callback that is running. If the store answers, the call takes one or two round trips after the work has returned.
-    /// On a very busy machine it can take 0.8 s longer, and a slow logger or waker can add 250 ms each.
-    ///
-    /// The error counts the threads that are stuck in your code or in a DNS lookup, except for lookups that only watch
-    /// for a failover, and background refreshes of a login [with a lifetime](super::Credentials::valid_for). A logger, waker
-    /// or error destructor that is stuck is left behind after at most 250 ms each, and is not an error.
-    ///
-    /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except
-    /// that more threads may have ended. After a call that has waited in vain, they hardly wait. From the leader work it
-    /// only ends the term. The same applies to a callback if the elector uses guards or `wait_for_callbacks(true)`. From any
-    /// other callback it waits for the release, but not for the callbacks.
-    ///
-    /// # Errors
-    ///
-    /// - Why the lease could not be released. It expires within ttl.
-    /// - [`Overrun`](ErrorKind::Overrun) if threads still run, or a guard has outlived its grace period.
-    /// - [`Crashed`](ErrorKind::Crashed) if a thread of the elector has panicked.
-    pub fn stop(&self) -> Result<(), Error> {
-        // Another job may use the group from now on, without a warning.
-        locked(&self.listing).take();
-        self.stopper.stop()
-    }
-
-    /// The id of this instance. It is the lease's value while this instance holds the lease.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        self.runtime.id.as_str()
-    }
-
-    /// The name of the group.
-    #[must_use]
-    pub fn group(&self) -> &str {
-        self.election.group.name()
-    }
-
-    /// The lease key of the group.
-    #[must_use]
-    pub fn key(&self) -> &str {
-        self.election.group.lease()
     }
 
     /// The error for a call that got no answer because the driver has ended.

@@ -20,6 +20,7 @@ use crate::base::locked;
 use crate::election::store::group_in;
 use crate::election::{Builder, EverySetup, JobSignature, Leadership, WorkResult};
 
+/// # A job on a timer
 impl Builder {
     /// Sets a job that the group runs once in each period, however often its leader changes. For several jobs, cron
     /// expressions, catching up or pausing, use [periodic tasks](crate::guide::periodic) instead.
@@ -60,23 +61,28 @@ impl Builder {
     /// # Examples
     ///
     /// ```
-    /// use std::time::Duration;
-    /// use taskrunner::election::{Elector, Leadership, MemoryStore, WorkResult};
+    /// use std::{sync::mpsc, time::Duration};
+    /// use taskrunner::election::{Elector, MemoryStore};
     ///
-    /// fn send_report(leadership: Leadership) -> WorkResult {
-    ///     for page in 1..=3 {
-    ///         leadership.check()?;
-    ///         println!("sending page {page}");
-    ///     }
-    ///     Ok(())
-    /// }
-    ///
+    /// let (outbox, sent) = mpsc::channel();
     /// let elector = Elector::builder(MemoryStore::new(), "report")
-    ///     .every(Duration::from_secs(3600), send_report)
+    ///     .every(Duration::from_secs(3600), move |leadership| {
+    ///         for page in 1..=3 {
+    ///             leadership.check()?;
+    ///             outbox.send(page)?;
+    ///         }
+    ///         Ok(())
+    ///     })
     ///     .start()?;
+    ///
+    /// // A new group runs the job at once.
+    /// for page in 1..=3 {
+    ///     assert_eq!(sent.recv_timeout(Duration::from_secs(10))?, page);
+    /// }
     /// elector.stop()?;
-    /// # Ok::<(), taskrunner::election::Error>(())
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[doc(alias("interval", "periodic"))]
     pub fn every(self, period: Duration, job: impl FnMut(Leadership) -> WorkResult + Send + 'static) -> Self {
         let function_type = job.type_id();
         // Nobody waits for this lock, since no term begins while the work of an earlier one runs.
@@ -122,6 +128,7 @@ impl Builder {
     }
 }
 
+/// # A job on a timer
 impl Leadership {
     /// In a run of [`every`](crate::election::Builder::every), the start of the period that the run is for.
     ///

@@ -15,9 +15,55 @@ use crate::election::runtime::{
 };
 use crate::election::store::LeaseStore;
 
-/// Configures an [`Elector`]; made by [`Elector::builder`].
+/// Sets the job, callbacks and options of an [`Elector`], and starts it. Made by [`Elector::builder`].
 ///
-/// Every duration is accepted here. [`start`](Builder::start) checks them all.
+/// ```
+/// use std::{sync::mpsc, time::Duration};
+/// use taskrunner::election::{Elector, MemoryStore};
+///
+/// let store = MemoryStore::new(); // In production, a URL such as "redis://127.0.0.1:6379".
+/// let (outbox, sent) = mpsc::channel();
+/// let elector = Elector::builder(store, "invoices")
+///     .name("web-1")
+///     .on_promote(|leadership| println!("leads with token {}", leadership.token()))
+///     .on_demote(|demotion| println!("no longer leads: {}", demotion.reason))
+///     .on_error(|error| eprintln!("election error: {error}"))
+///     .heartbeat(Duration::from_secs(30))
+///     .lead(move |leadership| {
+///         loop {
+///             leadership.alive();
+///             outbox.send("an invoice")?;
+///             leadership.sleep(Duration::from_secs(2))?;
+///         }
+///     })
+///     .start()?;
+///
+/// assert_eq!(sent.recv_timeout(Duration::from_secs(10))?, "an invoice");
+/// elector.stop()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// # Methods by purpose
+///
+/// | If your job is | Use |
+/// |---|---|
+/// | a loop | [`lead`](Self::lead) |
+/// | a server, or waits in a read or a query | [`lead`](Self::lead) with [`Leadership::interruptible`] |
+/// | a value that you start and stop | [`service`](Self::service) |
+/// | due once an hour, or once a day | [`every`](Self::every) |
+/// | started by a hook | [`on_promote`](Self::on_promote) with [`Leadership::spawn`] |
+/// | a thread that your hooks start and stop | [`wait_for_callbacks`](Self::wait_for_callbacks) |
+///
+/// - **Start:** [`start`](Self::start), or [`observe`](Self::observe) for a process that must never lead.
+/// - **Limit a job that hangs or stops slowly:** [`heartbeat`](Self::heartbeat) and [`grace_period`](Self::grace_period).
+/// - **Hear of changes:** [`on_promote`](Self::on_promote), [`on_demote`](Self::on_demote), [`on_error`](Self::on_error) and
+///   [`on_new_leader`](Self::on_new_leader).
+/// - **Describe this instance:** [`name`](Self::name), [`metadata`](Self::metadata), [`candidate`](Self::candidate) and
+///   [`priority`](Self::priority).
+/// - **Tune the lease:** [`ttl`](Self::ttl), [`wait`](Self::wait), [`jitter`](Self::jitter),
+///   [`safety_margin`](Self::safety_margin), [`renew_error`](Self::renew_error) and [`strict`](Self::strict).
+///
+/// The setters accept any value. [`start`](Self::start) checks them all.
 #[must_use = "a builder does nothing before start()"]
 pub struct Builder {
     pub(super) settings: Settings,
@@ -39,135 +85,15 @@ pub(crate) struct EverySetup {
     pub(crate) backoff: Arc<OnceLock<RetryBackoff>>,
 }
 
+/// # Running a job
 impl Builder {
-    pub(super) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
-        Self {
-            settings: Settings::new(store, group),
-            kind: GroupKind::Election,
-            priority: 0,
-            retry_backoff: None,
-            every: None,
-        }
-    }
-
-    /// How long the lease lasts if it is not renewed. After a crash of the leader, the group has no leader for at most
-    /// about this long. From 100 ms to one day; truncated to whole milliseconds.
-    ///
-    /// Defaults to 5 s.
-    pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.settings.options.ttl = ttl;
-        self
-    }
-
-    /// The longest time between two attempts of a follower to win the lease. An instance that was demoted because of an
-    /// error does not contend for this long, unless its term expired under [`RenewErrorPolicy::Retry`]. At least 10 ms.
-    ///
-    /// Defaults to 6 s.
-    pub fn wait(mut self, wait: Duration) -> Self {
-        self.settings.options.wait = wait;
-        self
-    }
-
-    /// The longest random delay of renewals and attempts, so that instances do not send them all at the same time.
-    /// Together with the safety margin at most a quarter of ttl.
-    ///
-    /// Defaults to 5 ms.
-    pub fn jitter(mut self, jitter: Duration) -> Self {
-        self.settings.options.jitter = jitter;
-        self
-    }
-
-    /// How long before the lease expires the leader stops claiming it. This covers clocks that run at different rates,
-    /// and gives leader work and [`on_demote`](Self::on_demote) time to stop.
-    /// From a fiftieth to a quarter of ttl.
-    ///
-    /// Defaults to a twentieth of ttl.
-    pub fn safety_margin(mut self, margin: Duration) -> Self {
-        self.settings.options.safety_margin = Some(margin);
-        self
-    }
-
-    /// What the leader does when a renewal fails.
-    ///
-    /// A renewal may take until the leader's deadline. With `Retry`, each attempt gets a sixth of ttl, but at least 20
-    /// ms and at most 2 s.
-    ///
-    /// Defaults to [`RenewErrorPolicy::Demote`].
-    pub fn renew_error(mut self, policy: RenewErrorPolicy) -> Self {
-        self.settings.options.renew_error = policy;
-        self
-    }
-
-    /// Prevents a second leader after Redis has lost a lease. [`Strict`] says what that costs.
-    ///
-    /// Defaults to not strict.
-    pub fn strict(mut self, strict: Strict) -> Self {
-        self.settings.options.strict = Some(strict);
-        self
-    }
-
-    /// A name that is shown before the random part of the instance's id. Several instances may have the same name. At
-    /// most 256 bytes, without control characters. The name `hold`, and names that begin with `hold/`, are reserved for
-    /// parked leases.
-    ///
-    /// Defaults to no name.
-    pub fn name(mut self, name: impl Into<String>) -> Self {
-        self.settings.identity.name = Some(name.into());
-        self
-    }
-
-    /// Text that others read in [`Leader::metadata`] while this instance leads, and in [`Standby`](crate::election::Standby) while it
-    /// stands by, such as its address. At most 1,024 bytes.
-    ///
-    /// It is stored in Redis and appears in debug logs, so it must not contain secrets.
-    ///
-    /// It is fixed when the instance starts, and stored atomically with the lease, so a leader never shows its
-    /// predecessor's.
-    ///
-    /// Defaults to none.
-    pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
-        self.settings.identity.metadata = Some(metadata.into());
-        self
-    }
-
-    /// Whether this instance contends from the start. With `false`, it only follows the leader until
-    /// [`Elector::set_candidate`] is called.
-    ///
-    /// Defaults to `true`.
-    pub fn candidate(mut self, is_candidate: bool) -> Self {
-        self.settings.is_candidate = is_candidate;
-        self
-    }
-
-    /// Which standby leads next: after a release or an expiry, the one with the highest priority does. A leader is never
-    /// deposed for a better candidate.
-    ///
-    /// An instance whose job has recently failed comes last, and one that does not answer is passed over.
-    /// [The guide](crate::guide::election#choosing-the-next-leader) has typical uses and limits.
-    ///
-    /// If the best standby has just stopped, or is frozen or cut off, another leads after at most 550 ms plus twice the
-    /// jitter. That is the next best, unless the jitter is above 100 ms.
-    ///
-    /// After an outage in which Redis has kept its data, an instance whose calls have failed leaves a free lease to
-    /// higher priorities, including the last leader. It waits up to 5 s from its own return, and never beyond ttl plus
-    /// `wait` after its last failed call. An instance that saw no failure does not wait, nor does a group without
-    /// priorities.
-    ///
-    /// Priorities are ignored after a series of short terms, unless a deploy explains it: the terms do not outnumber the
-    /// instances, or the last leader has a higher priority than those before it. If you use the build's time as the
-    /// priority, a rollback prefers the outgoing build while that runs. Step-downs cost less: after five short terms, a lower
-    /// priority gets one term, and then at most one in twenty.
-    ///
-    /// Defaults to 0.
-    pub fn priority(mut self, priority: i64) -> Self {
-        self.priority = priority;
-        self
-    }
-
     /// Sets the leader work: code that runs in each term, on a thread of its own, and only while this instance leads.
+    /// Choose it for a loop. For something that you start and stop, use [`service`](Self::service), and for a job that is
+    /// due once in each period, [`every`](Self::every).
     ///
-    /// The work must return when its term ends: use [`Leadership::lost`] or [`Leadership::check`]. The elector waits for
-    /// that, up to the [`grace_period`](Self::grace_period), and releases the lease only then, so that the next leader's
+    /// The work must return when its term ends: use [`Leadership::sleep`] or [`Leadership::check`], and wrap a blocking call in
+    /// [`Leadership::interruptible`]. The elector waits for that,
+    /// up to the [`grace_period`](Self::grace_period), and releases the lease only then, so that the next leader's
     /// work does not run at the same time. If the work runs longer, the lease is left to expire, an error of kind
     /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported, and this instance does not contend until the work returns.
     ///
@@ -184,30 +110,40 @@ impl Builder {
     /// The error from `check()`, `sleep()` or a fenced write is not a failure. That also holds inside an
     /// `anyhow::Error`, or any error that exposes it through `source()`, but not if you convert it to a string.
     ///
-    /// For a job that runs once in each period, use [`every`](Self::every). A second call replaces the work, with a warning.
+    /// A second call replaces the work, with a warning.
     ///
     /// Defaults to no work.
     ///
     /// # Examples
     ///
-    /// ```
-    /// use std::time::Duration;
-    /// use taskrunner::election::{Elector, MemoryStore};
+    /// The [example above](Self) has a loop. This job returns an `anyhow::Result`, which `Ok(..?)` converts to a
+    /// [`WorkResult`]:
     ///
-    /// let elector = Elector::builder(MemoryStore::new(), "nightly-report")
-    ///     .lead(|leadership| {
-    ///         for page in 1..=3 {
-    ///             println!("page {page}");
-    ///             // Ends the work if another instance may lead.
-    ///             leadership.sleep(Duration::from_millis(10))?;
-    ///         }
-    ///         Ok(())
-    ///     })
-    ///     .start()?;
-    /// elector.wait_for_leadership(None)?;
-    /// elector.stop()?;
-    /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
+    /// use anyhow::Context;
+    /// use std::sync::mpsc::{self, Sender};
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, Leadership, MemoryStore};
+    ///
+    /// fn send_invoices(leadership: &Leadership, outbox: &Sender<u32>) -> anyhow::Result<()> {
+    ///     for invoice in 1.. {
+    ///         outbox.send(invoice).context("could not send an invoice")?;
+    ///         leadership.sleep(Duration::from_secs(2))?;
+    ///     }
+    ///     Ok(())
+    /// }
+    ///
+    /// let (outbox, sent) = mpsc::channel();
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices")
+    ///     .lead(move |leadership| Ok(send_invoices(&leadership, &outbox)?))
+    ///     .start()?;
+    ///
+    /// assert_eq!(sent.recv_timeout(Duration::from_secs(10))?, 1);
+    /// elector.stop()?;
+    /// assert!(elector.status().last_error.is_none()); // The error of `sleep` is no failure.
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "OnStartedLeading")]
     pub fn lead(mut self, work: impl FnMut(Leadership) -> WorkResult + Send + 'static) -> Self {
         // Nobody waits for this lock, since no term begins while the last one's work runs. `locked` ignores the poison
         // of a panic.
@@ -217,8 +153,68 @@ impl Builder {
         self
     }
 
+    /// Checks the options and starts the election. This does no network I/O: if the store cannot be reached, the elector
+    /// reports an error and tries again.
+    ///
+    /// # Errors
+    ///
+    /// - [`Permanent`](crate::election::ErrorKind::Permanent) if the URL or the client's settings are invalid, or an option
+    ///   breaks a rule. The message names the rule.
+    /// - [`System`](crate::election::ErrorKind::System) if the system refuses a thread or a file descriptor.
+    ///
+    /// # Examples
+    ///
+    /// The [example above](Self) starts an elector. The compiler warns about one that is not kept, since dropping it stops it:
+    ///
+    /// ```compile_fail
+    /// #![deny(unused_must_use)]
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// Elector::builder(MemoryStore::new(), "demo").start()?;
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
+    pub fn start(self) -> Result<Elector, Error> {
+        self.check_work()?;
+        if let (Some(every), Some(backoff)) = (&self.every, self.retry_backoff) {
+            // `retry_backoff()` may be called after `every()` has built its job, so the job gets the backoff only now.
+            every.backoff.get_or_init(|| backoff);
+        }
+
+        // The runtime consumes the settings, so read these first.
+        let participant =
+            Participant::Elector { is_candidate: self.settings.is_candidate, priority: self.priority };
+        let has_work = self.settings.work_kind().is_some();
+        let Started { runtime, stopper, store, .. } = Runtime::start(self.settings)?;
+
+        // This process lists its jobs, to warn if two different ones share a group. It tells jobs of `every` apart by
+        // their signature: their schedule and function.
+        let signature = self.every.map(|every| every.signature);
+        let listing =
+            has_work.then(|| JobListing::new(GroupAddress::new(&*store, &runtime.group), signature));
+
+        // The group carries our id, so that this instance hears when a release chooses it as the successor.
+        let group = runtime.group.clone().with_kind(self.kind).with_candidate(&runtime.id);
+        let (events, receivers) = elector_channels(group.name());
+        let election = runtime.add(ElectionSetup {
+            group,
+            // An elector has a single election, whose shard name is empty.
+            shard: Arc::default(),
+            participant,
+            events,
+            on_activity: None,
+        });
+        Ok(Elector {
+            stopper,
+            runtime,
+            election,
+            receivers,
+            listing: Mutex::new(listing),
+            in_run: Mutex::default(),
+        })
+    }
+
     /// Sets a service that runs only while this instance leads: `start` is called when a term begins, and `stop` gets its
-    /// value when the term ends.
+    /// value when the term ends. For a loop of your own, such as one around `accept`, use [`lead`](Self::lead).
     ///
     /// This is [leader work](Self::lead), and follows the same rules. Both functions run on one thread, so the value need
     /// not be `Send`. The lease is released only after `stop` has returned, which may take up to the
@@ -231,6 +227,7 @@ impl Builder {
     ///   `drop`. It returns `()`, a `Result<(), _>` or the result of a thread's `join()`, whose error is logged and passed to [`on_error`](Self::on_error).
     ///   So is a panic. The lease is released all the same. After a panic, the service may still run, so
     ///   [`Elector::health`] fails until the process restarts, unless the service was spawned or held a guard.
+    /// - If `stop` ends in a call whose `Ok` has a value, discard that value, as in `child.wait().map(drop)`.
     /// - Start the service's threads with [`Leadership::spawn`], so that their errors and panics hand over, too. Any other
     ///   code reports a failure with [`Leadership::fail`].
     /// - [`on_demote`](Self::on_demote) runs at the same time as `stop`.
@@ -249,15 +246,33 @@ impl Builder {
     /// # Examples
     ///
     /// ```
-    /// use std::net::TcpListener;
+    /// use std::sync::mpsc::{self, SendError};
+    /// use std::time::Duration;
     /// use taskrunner::election::{Elector, MemoryStore};
     ///
-    /// let elector = Elector::builder(MemoryStore::new(), "gateway")
-    ///     .service(|_leadership| TcpListener::bind("127.0.0.1:0"), drop)
+    /// /// Stands for a client library's consumer, which runs until it is closed.
+    /// struct Consumer(mpsc::Sender<&'static str>);
+    ///
+    /// impl Consumer {
+    ///     fn open(log: mpsc::Sender<&'static str>) -> Result<Self, SendError<&'static str>> {
+    ///         log.send("opened")?;
+    ///         Ok(Self(log))
+    ///     }
+    ///
+    ///     fn close(self) {
+    ///         _ = self.0.send("closed");
+    ///     }
+    /// }
+    ///
+    /// let (log, logged) = mpsc::channel();
+    /// let elector = Elector::builder(MemoryStore::new(), "orders")
+    ///     .service(move |_leadership| Consumer::open(log.clone()), Consumer::close)
     ///     .start()?;
-    /// elector.wait_for_leadership(None)?;
+    ///
+    /// assert_eq!(logged.recv_timeout(Duration::from_secs(10))?, "opened");
     /// elector.stop()?;
-    /// # Ok::<(), taskrunner::election::Error>(())
+    /// assert_eq!(logged.try_recv()?, "closed");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     ///
     /// A closure that builds its own `Ok` must name the error type:
@@ -289,15 +304,6 @@ impl Builder {
         self
     }
 
-    /// How long the end of a term waits for leader work, [guards](Leadership::hold_release) and
-    /// [callbacks](Self::wait_for_callbacks). May be any value.
-    ///
-    /// Defaults to ttl.
-    pub fn grace_period(mut self, grace_period: Duration) -> Self {
-        self.settings.options.grace_period = Some(grace_period);
-        self
-    }
-
     /// Takes the lease from a job that hangs: an instance leads only while its job calls [`Leadership::alive`] at least
     /// this often. Time in [`Leadership::sleep`] does not count as silence. At least 10 ms.
     ///
@@ -322,28 +328,54 @@ impl Builder {
     ///
     /// # Examples
     ///
-    /// ```
-    /// use std::time::Duration;
-    /// use taskrunner::election::{Elector, MemoryStore};
+    /// The [example above](Self) has a job that keeps its heartbeat. This one hangs, and loses its term:
     ///
-    /// let elector = Elector::builder(MemoryStore::new(), "demo")
-    ///     .heartbeat(Duration::from_secs(30))
-    ///     .lead(|leadership| {
+    /// ```
+    /// use std::{sync::mpsc, time::Duration};
+    /// use taskrunner::election::{Elector, MemoryStore, Reason};
+    ///
+    /// let (reply, replies) = mpsc::channel::<()>();
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices")
+    ///     .heartbeat(Duration::from_millis(20))
+    ///     .lead(move |leadership| {
     ///         loop {
-    ///             // One step of the work, which may take 30 s.
     ///             leadership.alive();
-    ///             leadership.sleep(Duration::from_secs(60))?;
+    ///             replies.recv()?; // Stands for a call that gets no reply.
     ///         }
     ///     })
     ///     .start()?;
-    /// # Ok::<(), taskrunner::election::Error>(())
+    ///
+    /// let demotion = elector.on_demote().recv_timeout(Duration::from_secs(10))?;
+    /// assert_eq!(demotion.reason, Reason::Silent);
+    /// drop(reply); // Lets the job return.
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[doc(alias = "watchdog")]
     pub fn heartbeat(mut self, max_silence: Duration) -> Self {
         self.settings.options.max_silence = Some(max_silence);
         self
     }
 
-    /// Sets a callback for promotions. It should return quickly.
+    /// How long the end of a term waits for leader work, [guards](Leadership::hold_release) and
+    /// [callbacks](Self::wait_for_callbacks). May be any value.
+    ///
+    /// Raise it if your job needs longer to stop in a deploy. If Redis is unreachable, the job may have only the
+    /// [`safety_margin`](Self::safety_margin).
+    ///
+    /// Defaults to ttl.
+    #[doc(alias = "shutdown_timeout")]
+    pub fn grace_period(mut self, grace_period: Duration) -> Self {
+        self.settings.options.grace_period = Some(grace_period);
+        self
+    }
+}
+
+/// # Callbacks
+///
+/// Callbacks run on the elector's threads, which catch their panics. **A failed assertion in a callback can leave your
+/// test green.** Send the value to the test's thread and assert there, as the example of [`on_promote`](Self::on_promote) does.
+impl Builder {
+    /// Sets a callback for promotions. It should return quickly. For a channel, use [`Elector::on_promote`].
     ///
     /// To start a job from it, call [`Leadership::spawn`]. If it panics, the term fails and another instance takes over. As
     /// with every callback, a second call replaces it, with a warning.
@@ -356,36 +388,65 @@ impl Builder {
     ///
     /// # Examples
     ///
+    /// A test of two hooks with a real elector. [`Leadership::for_test`] shows how to test them without one.
+    ///
+    /// ```
+    /// use std::{sync::mpsc, time::Duration};
+    /// use taskrunner::election::{Elector, MemoryStore, Reason};
+    ///
+    /// let (promoted, promotions) = mpsc::channel();
+    /// let (demoted, demotions) = mpsc::channel();
+    /// let elector = Elector::builder(MemoryStore::new(), "gateway")
+    ///     .on_promote(move |leadership| _ = promoted.send(leadership.token()))
+    ///     .on_demote(move |demotion| _ = demoted.send(demotion))
+    ///     .start()?;
+    ///
+    /// let token = promotions.recv_timeout(Duration::from_secs(10))?;
+    /// elector.stop()?; // Waits for `on_demote`.
+    /// let demotion = demotions.try_recv()?;
+    /// assert_eq!((demotion.token, demotion.reason), (token, Reason::Stopped));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
     /// Give a callback that needs the elector a weak reference. The elector owns the callback, so with a strong reference
     /// neither would ever be dropped.
     ///
     /// ```
-    /// use std::sync::{Arc, OnceLock, Weak};
-    /// use taskrunner::election::{Elector, MemoryStore};
+    /// use std::sync::{Arc, OnceLock, Weak, mpsc};
+    /// use std::time::Duration;
+    /// use taskrunner::election::{Elector, MemoryStore, Role};
     ///
     /// let cell: Arc<OnceLock<Weak<Elector>>> = Arc::default();
     /// let cell_of_callback = Arc::clone(&cell);
+    /// let (report, roles) = mpsc::channel();
     /// let elector = Elector::builder(MemoryStore::new(), "demo")
-    ///     .on_promote(move |leadership| {
+    ///     .on_promote(move |_leadership| {
     ///         // Waits, because the promotion can come before the cell is set below.
-    ///         let elector = cell_of_callback.wait().upgrade();
-    ///         println!("token {} of {:?}", leadership.token(), elector.map(|elector| elector.status()));
+    ///         if let Some(elector) = cell_of_callback.wait().upgrade() {
+    ///             _ = report.send(elector.status().role);
+    ///         }
     ///     })
     ///     .start()?;
     /// let elector = Arc::new(elector);
     /// cell.set(Arc::downgrade(&elector)).expect("set once");
+    ///
+    /// assert_eq!(roles.recv_timeout(Duration::from_secs(10))?, Role::Leader);
     /// elector.stop()?;
-    /// # Ok::<(), taskrunner::election::Error>(())
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[doc(alias = "on_elected")]
     pub fn on_promote(mut self, mut callback: impl FnMut(Leadership) + Send + 'static) -> Self {
         self.settings.note_setter("on_promote");
         self.settings.callbacks.on_promote = Some(Box::new(move |_shard, leadership| callback(leadership)));
         self
     }
 
-    /// Sets a callback for demotions.
+    /// Sets a callback for demotions. For a channel, use [`Elector::on_demote`].
     ///
-    /// The release waits for it for one [`safety_margin`](Self::safety_margin), or for the grace period if that is
+    /// If it is what stops your job, set [`wait_for_callbacks(true)`](Self::wait_for_callbacks).
+    /// [`on_promote`](Self::on_promote) has an example.
+    ///
+    /// By default, the release waits for it for one [`safety_margin`](Self::safety_margin), or for the grace period if that is
     /// shorter, and then goes ahead. A slower call is logged, with the remedy. It is also reported as an
     /// [`Overrun`](crate::election::ErrorKind::Overrun) if there is an [`on_promote`](Self::on_promote) and no leader work,
     /// since the callbacks then seem to run the job.
@@ -397,6 +458,7 @@ impl Builder {
     /// [`Elector::stop`] waits for this callback, so a job that it joins must call [`Leadership::step_down`] instead.
     ///
     /// Defaults to no callback.
+    #[doc(alias = "OnStoppedLeading")]
     pub fn on_demote(mut self, mut callback: impl FnMut(Demotion) + Send + 'static) -> Self {
         self.settings.note_setter("on_demote");
         self.settings.callbacks.on_demote = Some(Box::new(move |_shard, demotion| callback(demotion)));
@@ -404,6 +466,7 @@ impl Builder {
     }
 
     /// Changes how long a release waits for [`on_promote`](Self::on_promote) and [`on_demote`](Self::on_demote).
+    /// Pass `true` if they stop your job, and `false` if they only notify and may be slow.
     ///
     /// With `true`, they get the protection of [leader work](Self::lead). When a term ends, `is_leader()` turns false at
     /// once, and the lease is renewed while they run. One [`grace_period`](Self::grace_period) covers both. After that, an
@@ -424,25 +487,47 @@ impl Builder {
     /// If it knows of no standby, it waits for at least 5 minutes.
     ///
     /// Defaults to neither: a release waits for one [`safety_margin`](Self::safety_margin).
+    ///
+    /// # Examples
+    ///
+    /// Hooks that start a thread and join it:
+    ///
+    /// ```
+    /// use std::{sync::mpsc, thread, time::Duration};
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let (log, logged) = mpsc::channel();
+    /// let (started, workers) = mpsc::channel(); // Passes the thread from one hook to the other.
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices")
+    ///     .wait_for_callbacks(true)
+    ///     .on_promote(move |leadership| {
+    ///         let log = log.clone();
+    ///         _ = started.send(thread::spawn(move || {
+    ///             _ = log.send("started");
+    ///             while leadership.sleep(Duration::from_secs(2)).is_ok() {
+    ///                 // One step of the job. Pass its errors to `leadership.fail`.
+    ///             }
+    ///             _ = log.send("cleaned up");
+    ///         }));
+    ///     })
+    ///     .on_demote(move |_demotion| {
+    ///         if let Ok(worker) = workers.try_recv() {
+    ///             _ = worker.join();
+    ///         }
+    ///     })
+    ///     .start()?;
+    ///
+    /// assert_eq!(logged.recv_timeout(Duration::from_secs(10))?, "started");
+    /// elector.stop()?;
+    /// assert_eq!(logged.try_recv()?, "cleaned up");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {
         self.settings.callbacks.wait = CallbackWait::explicit(waits);
         self
     }
 
-    /// Sets a callback that is called once for each term that this instance learns of, including its own and the one in
-    /// progress at the start. It runs on the thread of [`on_error`](Self::on_error), after the `on_promote` and
-    /// `on_demote` of earlier events have returned.
-    ///
-    /// A short term can go unnoticed. To learn when there is no leader, use [`Elector::events`] or [`Elector::status`].
-    ///
-    /// Defaults to no callback.
-    pub fn on_new_leader(mut self, callback: impl FnMut(Leader) + Send + 'static) -> Self {
-        self.settings.note_setter("on_new_leader");
-        self.settings.report_callbacks.on_new_leader = Some(Box::new(callback));
-        self
-    }
-
-    /// Sets a callback for errors.
+    /// Sets a callback for errors, as in the [example above](Self). For a channel, use [`Elector::on_error`].
     ///
     /// It has its own thread, so that no demotion waits for it, and can run at the same time as `on_promote` or `on_demote`.
     /// While 256 errors wait for it, further ones are only logged and counted.
@@ -452,6 +537,182 @@ impl Builder {
         self.settings.note_setter("on_error");
         self.settings.report_callbacks.on_error = Some(Box::new(move |_shard, error| callback(error)));
         self
+    }
+
+    /// Sets a callback that is called once for each term that this instance learns of, including its own and the one in
+    /// progress at the start. It runs on the thread of [`on_error`](Self::on_error), after the `on_promote` and
+    /// `on_demote` of earlier events have returned.
+    ///
+    /// A short term can go unnoticed. To learn when there is no leader, use [`Elector::events`] or [`Elector::status`].
+    ///
+    /// [`Observer`](super::Observer) has an example.
+    ///
+    /// Defaults to no callback.
+    pub fn on_new_leader(mut self, callback: impl FnMut(Leader) + Send + 'static) -> Self {
+        self.settings.note_setter("on_new_leader");
+        self.settings.report_callbacks.on_new_leader = Some(Box::new(callback));
+        self
+    }
+}
+
+/// # Describing this instance
+impl Builder {
+    /// A name that is shown before the random part of the instance's id. Several instances may have the same name. At
+    /// most 256 bytes, without control characters. The name `hold`, and names that begin with `hold/`, are reserved for
+    /// parked leases.
+    ///
+    /// Defaults to no name.
+    #[doc(alias = "identity")]
+    pub fn name(mut self, name: impl Into<String>) -> Self {
+        self.settings.identity.name = Some(name.into());
+        self
+    }
+
+    /// Text that others read in [`Leader::metadata`] while this instance leads, and in [`Standby`](crate::election::Standby) while it
+    /// stands by, such as its address. At most 1,024 bytes.
+    ///
+    /// It is stored in Redis and appears in debug logs, so it must not contain secrets.
+    ///
+    /// It is fixed when the instance starts, and stored atomically with the lease, so a leader never shows its
+    /// predecessor's.
+    ///
+    /// [`Elector::current_leader`] has an example.
+    ///
+    /// Defaults to none.
+    pub fn metadata(mut self, metadata: impl Into<String>) -> Self {
+        self.settings.identity.metadata = Some(metadata.into());
+        self
+    }
+
+    /// Whether this instance contends from the start. With `false`, it only follows the leader until
+    /// [`Elector::set_candidate`] is called, which has an example. For a process that must never lead, use
+    /// [`observe`](Self::observe).
+    ///
+    /// Defaults to `true`.
+    pub fn candidate(mut self, is_candidate: bool) -> Self {
+        self.settings.is_candidate = is_candidate;
+        self
+    }
+
+    /// Which standby leads next: after a release or an expiry, the one with the highest priority does. A leader is never
+    /// deposed for a better candidate.
+    ///
+    /// An instance whose job has recently failed comes last, and one that does not answer is passed over.
+    /// [The guide](crate::guide::election#choosing-the-next-leader) has typical uses and limits.
+    ///
+    /// If the best standby has just stopped, or is frozen or cut off, another leads after at most 550 ms plus twice the
+    /// jitter. That is the next best, unless the jitter is above 100 ms.
+    ///
+    /// After an outage in which Redis has kept its data, an instance whose calls have failed leaves a free lease to
+    /// higher priorities, including the last leader. It waits up to 5 s from its own return, and never beyond ttl plus
+    /// `wait` after its last failed call. An instance that saw no failure does not wait, nor does a group without
+    /// priorities.
+    ///
+    /// Priorities are ignored after a series of short terms, unless a deploy explains it: the terms do not outnumber the
+    /// instances, or the last leader has a higher priority than those before it. If you use the build's time as the
+    /// priority, a rollback prefers the outgoing build while that runs. Step-downs cost less: after five short terms, a lower
+    /// priority gets one term, and then at most one in twenty.
+    ///
+    /// Defaults to 0.
+    pub fn priority(mut self, priority: i64) -> Self {
+        self.priority = priority;
+        self
+    }
+}
+
+/// # Tuning the lease
+impl Builder {
+    /// How long the lease lasts if it is not renewed. After a crash of the leader, the group has no leader for at most
+    /// about this long. From 100 ms to one day; truncated to whole milliseconds.
+    ///
+    /// Defaults to 5 s.
+    #[doc(alias("lease_duration", "expiry"))]
+    pub fn ttl(mut self, ttl: Duration) -> Self {
+        self.settings.options.ttl = ttl;
+        self
+    }
+
+    /// The longest time between two attempts of a follower to win the lease. An instance that was demoted because of an
+    /// error does not contend for this long, unless its term expired under [`RenewErrorPolicy::Retry`]. At least 10 ms.
+    ///
+    /// Defaults to 6 s.
+    #[doc(alias = "retry_period")]
+    pub fn wait(mut self, wait: Duration) -> Self {
+        self.settings.options.wait = wait;
+        self
+    }
+
+    /// The longest random delay of renewals and attempts, so that instances do not send them all at the same time.
+    /// Together with the safety margin at most a quarter of ttl.
+    ///
+    /// Defaults to 5 ms.
+    pub fn jitter(mut self, jitter: Duration) -> Self {
+        self.settings.options.jitter = jitter;
+        self
+    }
+
+    /// How long before the lease expires the leader stops claiming it. This covers clocks that run at different rates,
+    /// and gives leader work and [`on_demote`](Self::on_demote) time to stop if Redis is unreachable. In a graceful
+    /// handover, leader work has the [`grace_period`](Self::grace_period) instead. From a fiftieth to a quarter of ttl.
+    ///
+    /// Defaults to a twentieth of ttl.
+    pub fn safety_margin(mut self, margin: Duration) -> Self {
+        self.settings.options.safety_margin = Some(margin);
+        self
+    }
+
+    /// What the leader does when a renewal fails.
+    ///
+    /// A renewal may take until the leader's deadline. With `Retry`, each attempt gets a sixth of ttl, but at least 20
+    /// ms and at most 2 s.
+    ///
+    /// Defaults to [`RenewErrorPolicy::Demote`].
+    pub fn renew_error(mut self, policy: RenewErrorPolicy) -> Self {
+        self.settings.options.renew_error = policy;
+        self
+    }
+
+    /// Prevents a second leader after Redis has lost a lease. [`Strict`] says what that costs.
+    ///
+    /// Defaults to not strict.
+    pub fn strict(mut self, strict: Strict) -> Self {
+        self.settings.options.strict = Some(strict);
+        self
+    }
+
+    /// Checks the options, group, name and metadata as [`start`](Self::start) does, without contacting the store.
+    ///
+    /// # Errors
+    ///
+    /// [`Permanent`](crate::election::ErrorKind::Permanent) if one is invalid.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::election::Elector;
+    ///
+    /// let builder = Elector::builder("redis://127.0.0.1:6379", "invoices").safety_margin(Duration::from_secs(2));
+    /// assert!(builder.validate().is_err()); // The margin is over a quarter of the ttl.
+    /// assert!(builder.ttl(Duration::from_secs(10)).validate().is_ok());
+    /// ```
+    pub fn validate(&self) -> Result<(), Error> {
+        self.check_work()?;
+        self.settings.options.check()?;
+        self.settings.checked_group()?;
+        self.settings.identity.check()
+    }
+}
+
+impl Builder {
+    pub(super) fn new(store: Result<Box<dyn LeaseStore>, Error>, group: String) -> Self {
+        Self {
+            settings: Settings::new(store, group),
+            kind: GroupKind::Election,
+            priority: 0,
+            retry_backoff: None,
+            every: None,
+        }
     }
 
     /// Sets the leader work of [`every`](Self::every). That method lives in the module `jobs`, which the election must
@@ -524,66 +785,6 @@ impl Builder {
     #[cfg(feature = "runner")]
     pub(crate) fn has_leader_work(&self) -> bool {
         self.settings.work_kind().is_some()
-    }
-
-    /// Checks the options, group, name and metadata as [`start`](Self::start) does, without contacting the store.
-    ///
-    /// # Errors
-    ///
-    /// [`Permanent`](crate::election::ErrorKind::Permanent) if one is invalid.
-    pub fn validate(&self) -> Result<(), Error> {
-        self.check_work()?;
-        self.settings.options.check()?;
-        self.settings.checked_group()?;
-        self.settings.identity.check()
-    }
-
-    /// Checks the options and starts the election. This does no network I/O: if the store cannot be reached, the elector
-    /// reports an error and tries again.
-    ///
-    /// # Errors
-    ///
-    /// - [`Permanent`](crate::election::ErrorKind::Permanent) if the URL or the client's settings are invalid, or an option
-    ///   breaks a rule. The message names the rule.
-    /// - [`System`](crate::election::ErrorKind::System) if the system refuses a thread or a file descriptor.
-    pub fn start(self) -> Result<Elector, Error> {
-        self.check_work()?;
-        if let (Some(every), Some(backoff)) = (&self.every, self.retry_backoff) {
-            // `retry_backoff()` may be called after `every()` has built its job, so the job gets the backoff only now.
-            every.backoff.get_or_init(|| backoff);
-        }
-
-        // The runtime consumes the settings, so read these first.
-        let participant =
-            Participant::Elector { is_candidate: self.settings.is_candidate, priority: self.priority };
-        let has_work = self.settings.work_kind().is_some();
-        let Started { runtime, stopper, store, .. } = Runtime::start(self.settings)?;
-
-        // This process lists its jobs, to warn if two different ones share a group. It tells jobs of `every` apart by
-        // their signature: their schedule and function.
-        let signature = self.every.map(|every| every.signature);
-        let listing =
-            has_work.then(|| JobListing::new(GroupAddress::new(&*store, &runtime.group), signature));
-
-        // The group carries our id, so that this instance hears when a release chooses it as the successor.
-        let group = runtime.group.clone().with_kind(self.kind).with_candidate(&runtime.id);
-        let (events, receivers) = elector_channels(group.name());
-        let election = runtime.add(ElectionSetup {
-            group,
-            // An elector has a single election, whose shard name is empty.
-            shard: Arc::default(),
-            participant,
-            events,
-            on_activity: None,
-        });
-        Ok(Elector {
-            stopper,
-            runtime,
-            election,
-            receivers,
-            listing: Mutex::new(listing),
-            in_run: Mutex::default(),
-        })
     }
 }
 

@@ -46,9 +46,12 @@ use crate::election::model::{Error, Leader, Status};
 #[must_use = "dropping an observer stops it; keep it in a variable"]
 pub struct Observer(Elector);
 
+/// # Following without leading
 impl Builder {
     /// Starts an [`Observer`] instead of an elector. It never leads, so only `on_new_leader` and `on_error` are called.
     /// Any other callback or leader work gets a warning.
+    ///
+    /// [`Observer`] has an example.
     ///
     /// # Errors
     ///
