@@ -5,17 +5,20 @@
 //! The *driver* is the thread that runs the election. `state.rs` has what it shares with the user's threads, and explains
 //! the words job, guard and overrun.
 
-mod common;
+// Rustdoc lists the methods of `Leadership` in the order of these modules, and then those of this file.
+mod between_steps;
 mod ended;
+mod interrupt;
+mod spawn;
+
+mod common;
 mod event;
 mod fence;
 mod guard;
 mod heartbeat;
-mod interrupt;
 mod lockout;
 mod run_scope;
 mod service_start;
-mod spawn;
 mod state;
 
 use std::fmt;
@@ -45,14 +48,54 @@ pub(crate) use state::{DriverLink, IfEnded, LeaseUse, OnPromoteWait, SharedState
 /// The longest wait for the driver's answer to a question: two call limits, and some slack.
 const ASK_LIMIT: Duration = Duration::from_millis(4500);
 
-/// One term in which this instance leads.
+/// One term in which this instance leads. Your job gets it, and uses it to stop when the term ends.
 ///
-/// Every call compares the term's deadline with the clock, so no thread has to run for the term to end. The term can
-/// still end between a check and the effect of what you do after it: pass the [`token`](Self::token) to the resource that
-/// you change, and have that refuse older tokens. For Redis, [`Fence`](super::Fence) does that. For any other database, see
-/// [`check_token`](Self::check_token).
+/// ```
+/// use std::sync::mpsc::{self, Sender};
+/// use std::time::Duration;
+/// use taskrunner::election::{Elector, Leadership, MemoryStore, WorkResult};
 ///
-/// Clones are cheap.
+/// fn send_invoices(leadership: &Leadership, outbox: &Sender<&'static str>) -> WorkResult {
+///     loop {
+///         for customer in ["acme", "globex"] {
+///             leadership.check()?; // Fails once the term has ended.
+///             leadership.alive(); // Tells the heartbeat that the job does not hang.
+///             outbox.send(customer)?;
+///         }
+///         leadership.sleep(Duration::from_secs(60))?; // Fails as soon as the term ends.
+///     }
+/// }
+///
+/// let (outbox, sent) = mpsc::channel();
+/// let elector = Elector::builder(MemoryStore::new(), "invoices")
+///     .heartbeat(Duration::from_secs(30))
+///     .lead(move |leadership| send_invoices(&leadership, &outbox))
+///     .start()?;
+///
+/// assert_eq!(sent.recv_timeout(Duration::from_secs(10))?, "acme");
+/// elector.stop()?; // Does not have to wait for the minute to pass.
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// Every call compares the term's deadline with the clock, so no thread has to run for the term to end. Clones are cheap.
+///
+/// The term can still end between a check and the effect of what you do after it. So pass the [`token`](Self::token) to the
+/// resource that you change, and have that refuse older tokens.
+///
+/// # Methods by purpose
+///
+/// - **Between the steps of a job:** [`sleep`](Self::sleep), [`check`](Self::check), [`alive`](Self::alive) and
+///   [`is_valid`](Self::is_valid).
+/// - **While a job waits:** [`lost`](Self::lost) for channels, [`ended`](Self::ended) for async code, and
+///   [`interruptible`](Self::interruptible) for `accept`, a read or a query.
+/// - **Work on other threads:** [`spawn`](Self::spawn) and [`hold_release`](Self::hold_release).
+/// - **Give up the term:** [`fail`](Self::fail) and [`step_down`](Self::step_down).
+/// - **Reject a former leader's writes:** [`token`](Self::token), [`check_token`](Self::check_token) and
+///   [`hash_tag`](Self::hash_tag).
+/// - **Tell the time:** [`remaining`](Self::remaining), [`lease_remaining`](Self::lease_remaining), [`since`](Self::since)
+///   and [`due`](Self::due).
+/// - **Test a job or a hook:** [`for_test`](Self::for_test).
+#[doc(alias("term", "lease"))]
 #[derive(Clone)]
 pub struct Leadership {
     shared: Arc<SharedState>,
@@ -65,51 +108,64 @@ pub struct Leadership {
     run: Option<Arc<RunScope>>,
 }
 
+/// # Giving up the term
 impl Leadership {
-    /// The term's fencing token. It is larger than that of every earlier term of the group.
-    #[must_use]
-    pub fn token(&self) -> u64 {
-        self.token
-    }
-
-    /// When this instance was promoted.
-    #[must_use]
-    pub fn since(&self) -> Instant {
-        self.since
-    }
-
-    /// The hash tag of the lease, without braces. In a cluster, data for [`Fence::by_lease`](super::Fence::by_lease)
-    /// needs the same tag.
+    /// Reports that your job has failed, so that another instance takes it over. Call it from any thread. To hand over
+    /// without an error, use [`step_down`](Self::step_down).
     ///
-    /// It equals [`Elector::key`](super::Elector::key), or for a shard [`Shards::hash_tag`](super::Shards::hash_tag).
-    /// If a [lease prefix](super::RedisStore::with_lease_prefix) gives the key a hash tag of its own, it is that tag.
-    /// A term made by [`for_test`](Self::for_test) has the tag `test`.
+    /// This does what an error from [leader work](super::Builder::lead) does: the error is reported, the term ends with
+    /// [`WorkFailed`](super::Reason::WorkFailed), the release waits for any clean-up, and this instance does not contend for
+    /// one `wait`. The start of the error's text is stored in Redis, so keep secrets out of it.
+    ///
+    /// This call returns at once, and the term is then invalid on every thread. If the term had already ended, nothing
+    /// is reported, so you can pass on the errors of [`check`](Self::check) and [`sleep`](Self::sleep), too. A run of
+    /// [`every`](super::Builder::every) that calls this never counts as successful.
     ///
     /// # Examples
     ///
     /// ```
-    /// let leadership = taskrunner::election::Leadership::for_test(1);
-    /// let key = format!("{{{}}}:cursor", leadership.hash_tag());
-    /// assert_eq!(key, "{test}:cursor");
+    /// use taskrunner::election::{Elector, MemoryStore, Reason};
+    ///
+    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
+    /// elector.wait_for_leadership(None)?.fail("the database is read-only");
+    /// assert_eq!(elector.on_demote().recv()?.reason, Reason::WorkFailed);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    #[must_use]
-    pub fn hash_tag(&self) -> &str {
-        self.group().map_or("test", Group::hash_tag)
+    pub fn fail(&self, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) {
+        // A *setback* keeps a run of `every` from counting as successful. For any other job, noting one does nothing.
+        match self.as_failure(error.into()) {
+            // The term may still end before the driver gets the error, which then goes unreported.
+            Some(error) if self.is_valid() => self.fail_with(error, IfEnded::Ignore),
+            // The term has already ended, so this failure is not reported.
+            Some(error) => self.note_setback(Setback::Failed(error.to_string())),
+            // The error only says that the term has ended. A run of `every` is then interrupted, but has not failed.
+            None => self.note_setback(Setback::Interrupted),
+        }
     }
 
-    /// Whether this instance still leads in this term.
-    #[must_use]
-    pub fn is_valid(&self) -> bool {
-        !self.remaining().is_zero()
+    /// Gives up this term, unless it has ended, and does not contend for one `wait`. If the reason is an error, use
+    /// [`fail`](Self::fail), which also reports it.
+    ///
+    /// The term is invalid on every thread when this returns. The call does not wait for the release, unlike
+    /// [`Elector::step_down`](super::Elector::step_down). [`lease_remaining`](Self::lease_remaining) has an example.
+    #[doc(alias("resign", "release"))]
+    pub fn step_down(&self) {
+        // The driver releases the lease later, on its own thread. `give_up` makes the term invalid right now.
+        self.shared.request_step_down(self.token);
+        self.shared.give_up(self.token);
     }
+}
 
-    /// Fails once the term has ended. Call it with `?` between the steps of your work.
+/// # Fencing
+impl Leadership {
+    /// The term's fencing token. It is larger than that of every earlier term of the group.
     ///
-    /// # Errors
-    ///
-    /// [`NotLeading`](super::ErrorKind::NotLeading) once the term has ended.
-    pub fn check(&self) -> Result<(), Error> {
-        if self.is_valid() { Ok(()) } else { Err(Error::not_leading(self.token)) }
+    /// For data in Redis, a [`Fence`] refuses older tokens. For any other database, use [`check_token`](Self::check_token), which
+    /// has an example.
+    #[doc(alias("fencing_token", "epoch"))]
+    #[must_use]
+    pub fn token(&self) -> u64 {
+        self.token
     }
 
     /// Fails if your database has seen a larger token than this term's, and then ends the term.
@@ -163,61 +219,41 @@ impl Leadership {
         Err(self.yield_to_fence("the database", highest))
     }
 
-    /// Tells the [`heartbeat`](super::Builder::heartbeat) that your job is making progress. Costs next to nothing.
-    pub fn alive(&self) {
-        self.shared.set_alive(self.token);
-    }
-
-    /// Waits between two steps of your work. Returns earlier if the term ends.
+    /// The hash tag of the lease, without braces. In a cluster, data for [`Fence::by_lease`](super::Fence::by_lease)
+    /// needs the same tag.
     ///
-    /// To a [`heartbeat`](super::Builder::heartbeat), this wait is a sign of life, on any thread. A thread that is not part
-    /// of the job should therefore wait with [`lost()`](Self::lost)`.recv_timeout(duration)`.
-    ///
-    /// # Errors
-    ///
-    /// [`NotLeading`](super::ErrorKind::NotLeading) once the term has ended.
+    /// It equals [`Elector::key`](super::Elector::key), or for a shard [`Shards::hash_tag`](super::Shards::hash_tag).
+    /// If a [lease prefix](super::RedisStore::with_lease_prefix) gives the key a hash tag of its own, it is that tag.
+    /// A term made by [`for_test`](Self::for_test) has the tag `test`.
     ///
     /// # Examples
     ///
     /// ```
-    /// use std::time::Duration;
-    /// use taskrunner::election::{Elector, ErrorKind, MemoryStore};
-    ///
-    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
-    /// let leadership = elector.wait_for_leadership(None)?;
-    /// leadership.sleep(Duration::from_millis(10))?;
-    /// elector.stop()?;
-    /// let error = leadership.sleep(Duration::from_secs(60)).expect_err("the term has ended");
-    /// assert_eq!(error.kind(), ErrorKind::NotLeading);
-    /// # Ok::<(), taskrunner::election::Error>(())
+    /// let leadership = taskrunner::election::Leadership::for_test(1);
+    /// let key = format!("{{{}}}:cursor", leadership.hash_tag());
+    /// assert_eq!(key, "{test}:cursor");
     /// ```
-    pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
-        let end = Instant::now() + duration;
-        self.with_heartbeat(|heartbeat| heartbeat.note_sleep(end));
-        self.note_wait_by_service_start();
-        self.wait_until(end)
+    #[must_use]
+    pub fn hash_tag(&self) -> &str {
+        self.group().map_or("test", Group::hash_tag)
     }
+}
 
-    /// How long the term lasts if no renewal succeeds. Zero once it has ended.
+/// # Time
+impl Leadership {
+    /// How long the term lasts if no renewal succeeds. Zero once it has ended, so a clean-up needs
+    /// [`lease_remaining`](Self::lease_remaining), whose example shows both.
     #[must_use]
     pub fn remaining(&self) -> Duration {
         self.note_check_by_service_start();
         self.shared.lock().remaining(self.token)
     }
 
-    /// How long this term's lease keeps other instances from leading if no renewal succeeds.
+    /// How long this term's lease keeps other instances from leading if no renewal succeeds. Choose it over
+    /// [`remaining`](Self::remaining) in a clean-up.
     ///
-    /// During the term this equals [`remaining`](Self::remaining). After it, this tells a clean-up how long it is still
+    /// During the term the two are equal. After it, this tells a clean-up how long it is still
     /// protected. It is zero once the lease has been released or lost.
-    #[must_use]
-    pub fn lease_remaining(&self) -> Duration {
-        self.shared.lease_remaining(self.token)
-    }
-
-    /// A channel that disconnects when the term ends, for `select!`. It never carries a message.
-    ///
-    /// After a suspend of the machine it may disconnect late, once the elector's thread has woken up;
-    /// [`is_valid`](Self::is_valid) is never late.
     ///
     /// # Examples
     ///
@@ -225,75 +261,79 @@ impl Leadership {
     /// use std::time::Duration;
     /// use taskrunner::election::{Elector, MemoryStore};
     ///
-    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
-    /// let leadership = elector.wait_for_leadership(None)?;
-    /// let work = crossbeam_channel::after(Duration::from_millis(10));
-    /// crossbeam_channel::select! {
-    ///     recv(leadership.lost()) -> _ => println!("lost"),
-    ///     recv(work) -> _ => println!("worked"),
-    /// }
-    /// # Ok::<(), taskrunner::election::Error>(())
-    /// ```
-    #[must_use]
-    pub fn lost(&self) -> &Receiver<()> {
-        self.note_wait_by_service_start();
-        &self.lost
-    }
-
-    /// Gives up this term, unless it has ended, and does not contend for one `wait`.
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
+    /// let leadership = elector.wait_for_leadership(Duration::from_secs(10))?;
+    /// let clean_up = leadership.hold_release()?;
+    /// leadership.step_down();
+    /// assert!(leadership.remaining().is_zero());
+    /// assert!(!leadership.lease_remaining().is_zero());
     ///
-    /// The term is invalid on every thread when this returns. The call does not wait for the release.
-    pub fn step_down(&self) {
-        // The driver releases the lease later, on its own thread. `give_up` makes the term invalid right now.
-        self.shared.request_step_down(self.token);
-        self.shared.give_up(self.token);
-    }
-
-    /// Reports that your job has failed, so that another instance takes it over. Call it from any thread.
-    ///
-    /// This does what an error from [leader work](super::Builder::lead) does: the error is reported, the term ends with
-    /// [`WorkFailed`](super::Reason::WorkFailed), the release waits for any clean-up, and this instance does not contend for
-    /// one `wait`. The start of the error's text is stored in Redis, so keep secrets out of it.
-    ///
-    /// This call returns at once, and the term is then invalid on every thread. If the term had already ended, nothing
-    /// is reported, so you can pass on the errors of [`check`](Self::check) and [`sleep`](Self::sleep), too. A run of
-    /// [`every`](super::Builder::every) that calls this never counts as successful.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use taskrunner::election::{Elector, MemoryStore, Reason};
-    ///
-    /// let elector = Elector::builder(MemoryStore::new(), "demo").start()?;
-    /// elector.wait_for_leadership(None)?.fail("the database is read-only");
-    /// assert_eq!(elector.on_demote().recv()?.reason, Reason::WorkFailed);
+    /// drop(clean_up);
+    /// elector.stop()?;
+    /// assert!(leadership.lease_remaining().is_zero());
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn fail(&self, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) {
-        // A *setback* keeps a run of `every` from counting as successful. For any other job, noting one does nothing.
-        match self.as_failure(error.into()) {
-            // The term may still end before the driver gets the error, which then goes unreported.
-            Some(error) if self.is_valid() => self.fail_with(error, IfEnded::Ignore),
-            // The term has already ended, so this failure is not reported.
-            Some(error) => self.note_setback(Setback::Failed(error.to_string())),
-            // The error only says that the term has ended. A run of `every` is then interrupted, but has not failed.
-            None => self.note_setback(Setback::Interrupted),
-        }
+    #[must_use]
+    pub fn lease_remaining(&self) -> Duration {
+        self.shared.lease_remaining(self.token)
     }
 
-    /// A term for unit tests of leader work. It needs no elector, store or thread, and lasts until
+    /// When this instance was promoted.
+    #[must_use]
+    pub fn since(&self) -> Instant {
+        self.since
+    }
+}
+
+/// # Testing
+impl Leadership {
+    /// A term for unit tests of jobs and hooks. It needs no elector, store or thread, and lasts until
     /// [`step_down`](Self::step_down) or [`fail`](Self::fail).
     ///
     /// # Examples
     ///
-    /// ```
-    /// use taskrunner::election::Leadership;
+    /// Call your hooks directly, with this and [`Demotion::for_test`](super::Demotion::for_test). Check the state after each
+    /// call, since one check at the end would also pass if neither hook did anything.
     ///
-    /// let leadership = Leadership::for_test(7);
-    /// assert!(leadership.check().is_ok());
-    /// leadership.step_down();
-    /// assert!(leadership.check().is_err());
     /// ```
+    /// use std::sync::{Arc, Mutex};
+    /// use taskrunner::election::{Builder, Demotion, Elector, Leadership, Reason};
+    ///
+    /// #[derive(Default)]
+    /// struct Gateway {
+    ///     term: Mutex<Option<u64>>,
+    /// }
+    ///
+    /// impl Gateway {
+    ///     fn on_promote(&self, leadership: Leadership) {
+    ///         *self.term.lock().unwrap() = Some(leadership.token());
+    ///     }
+    ///
+    ///     fn on_demote(&self, _demotion: Demotion) {
+    ///         *self.term.lock().unwrap() = None;
+    ///     }
+    /// }
+    ///
+    /// // The program registers the hooks.
+    /// fn election(url: &str, gateway: Arc<Gateway>) -> Builder {
+    ///     let promoted = Arc::clone(&gateway);
+    ///     Elector::builder(url, "gateway")
+    ///         .on_promote(move |leadership| promoted.on_promote(leadership))
+    ///         .on_demote(move |demotion| gateway.on_demote(demotion))
+    /// }
+    ///
+    /// // The test calls them.
+    /// let gateway = Gateway::default();
+    /// let leadership = Leadership::for_test(7);
+    /// gateway.on_promote(leadership.clone());
+    /// assert_eq!(*gateway.term.lock().unwrap(), Some(7));
+    ///
+    /// leadership.step_down(); // A real term also ends before its `on_demote`.
+    /// assert!(!leadership.is_valid());
+    /// gateway.on_demote(Demotion::for_test(7, Reason::SteppedDown));
+    /// assert_eq!(*gateway.term.lock().unwrap(), None);
+    /// ```
+    #[doc(alias = "mock")]
     #[must_use]
     pub fn for_test(token: u64) -> Self {
         // A step-down calls the function given to `SharedState::new`, which normally tells the election's thread. Here

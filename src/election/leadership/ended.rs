@@ -6,11 +6,14 @@ use std::task::{Context, Poll};
 
 use super::Leadership;
 
+/// # Async jobs
 impl Leadership {
     /// A future that completes when the term ends, so that an async job can `select!` on it. It works with any runtime.
+    /// In blocking code, use [`lost`](Self::lost).
     ///
     /// Like [`lost`](Self::lost), it may be woken late after a suspend of the machine. It does not hold the release back:
-    /// give the job a [guard](Self::hold_release) for that.
+    /// give the job a [guard](Self::hold_release) for that, or block on it in [`lead`](crate::election::Builder::lead), as
+    /// [the guide does with tokio](crate::guide::election#using-it-with-tokio).
     ///
     /// # Examples
     ///

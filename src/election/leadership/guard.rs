@@ -29,11 +29,12 @@ pub struct ReleaseGuard {
     wakes_driver: bool,
 }
 
+/// # Work on your own threads
 impl Leadership {
     /// Protects work that does not run in [`lead`](crate::election::Builder::lead): the lease is not released until the guard is
-    /// dropped. Does no I/O. If a panic drops the guard, the term [fails](Self::fail) and another instance takes over.
+    /// dropped. Choose it for work in a thread pool. For a job on a thread of its own, [`spawn`](Self::spawn) is simpler.
     ///
-    /// For a job on a thread of its own, [`spawn`](Self::spawn) is simpler.
+    /// The call does no I/O. If a panic drops the guard, the term [fails](Self::fail) and another instance takes over.
     ///
     /// The term still ends at once on a stop, step-down, resignation or drain. The elector then keeps renewing the lease
     /// until all guards are dropped, as it does for leader work. After the
@@ -53,17 +54,24 @@ impl Leadership {
     /// # Examples
     ///
     /// ```
+    /// use std::{sync::mpsc, thread, time::Duration};
     /// use taskrunner::election::{Elector, MemoryStore};
     ///
     /// let elector = Elector::builder(MemoryStore::new(), "invoices").start()?;
-    /// let leadership = elector.wait_for_leadership(None)?;
-    /// for invoice in 1..=3 {
-    ///     let _guard = leadership.hold_release()?;
-    ///     println!("sending invoice {invoice}");
-    /// }
-    /// elector.stop()?;
-    /// # Ok::<(), taskrunner::election::Error>(())
+    /// let leadership = elector.wait_for_leadership(Duration::from_secs(10))?;
+    /// let (outbox, sent) = mpsc::channel();
+    /// let guard = leadership.hold_release()?;
+    /// // Stands for a thread pool.
+    /// thread::spawn(move || {
+    ///     _ = outbox.send("an invoice");
+    ///     drop(guard);
+    /// });
+    ///
+    /// elector.stop()?; // Waits for the guard.
+    /// assert_eq!(sent.try_recv()?, "an invoice");
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[doc(alias = "guard")]
     pub fn hold_release(&self) -> Result<ReleaseGuard, Error> {
         if !self.shared().try_add_guard(self.token()) {
             return Err(Error::not_leading(self.token()));

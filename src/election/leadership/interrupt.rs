@@ -9,6 +9,7 @@ use super::Leadership;
 use crate::base::{CallOwner, interruptible, log};
 use crate::election::model::{Error, Group};
 
+/// # Blocking calls
 impl Leadership {
     /// Makes a blocking call, such as `accept`, a read or a query, and wakes it with `interrupt` when the term ends.
     ///
@@ -34,6 +35,56 @@ impl Leadership {
     ///
     /// # Examples
     ///
+    /// A TCP server that only the leader serves. A connection to its own port wakes `accept`, and `shutdown` wakes a read or a
+    /// write. It sets no heartbeat, which an idle server would miss.
+    ///
+    /// ```
+    /// use std::io::{self, Read, Write};
+    /// use std::net::{Shutdown, TcpListener, TcpStream};
+    /// use std::{sync::mpsc, time::Duration};
+    /// use taskrunner::election::{Elector, Leadership, MemoryStore, WorkResult};
+    ///
+    /// fn serve(listener: TcpListener, leadership: &Leadership) -> WorkResult {
+    ///     let address = listener.local_addr()?;
+    ///     let wake = || _ = TcpStream::connect_timeout(&address, Duration::from_millis(100));
+    ///     loop {
+    ///         // The first `?` passes on the end of the term, and the second an error of `accept`.
+    ///         let (client, _) = leadership.interruptible(|| listener.accept(), wake)??;
+    ///         leadership.spawn(move |leadership| echo(&client, &leadership));
+    ///     }
+    /// }
+    ///
+    /// fn echo(client: &TcpStream, leadership: &Leadership) -> WorkResult {
+    ///     let (mut reader, mut writer) = (client, client);
+    ///     let copy = || io::copy(&mut reader, &mut writer);
+    ///     if let Err(error) = leadership.interruptible(copy, || _ = client.shutdown(Shutdown::Both))? {
+    ///         eprintln!("lost a client: {error}"); // Returning this error would cause a handover.
+    ///     }
+    ///     Ok(())
+    /// }
+    ///
+    /// let (listening, addresses) = mpsc::channel();
+    /// let elector = Elector::builder(MemoryStore::new(), "echo")
+    ///     .lead(move |leadership| {
+    ///         let listener = TcpListener::bind("127.0.0.1:0")?; // Open only during the term.
+    ///         listening.send(listener.local_addr()?)?;
+    ///         serve(listener, &leadership)
+    ///     })
+    ///     .start()?;
+    ///
+    /// let mut client = TcpStream::connect(addresses.recv_timeout(Duration::from_secs(10))?)?;
+    /// let mut reply = [0; 4];
+    /// client.write_all(b"ping")?;
+    /// client.read_exact(&mut reply)?;
+    /// assert_eq!(&reply, b"ping");
+    ///
+    /// elector.stop()?; // Closes the port and every connection.
+    /// assert_eq!(client.read(&mut reply)?, 0);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    ///
+    /// A read that the end of the term interrupts:
+    ///
     /// ```
     /// use std::io::Read;
     /// use std::net::{Shutdown, TcpListener, TcpStream};
@@ -50,6 +101,7 @@ impl Leadership {
     /// assert_eq!(outcome.unwrap_err().kind(), ErrorKind::NotLeading);
     /// # Ok::<(), std::io::Error>(())
     /// ```
+    #[doc(alias = "cancel")]
     pub fn interruptible<T, E>(
         &self,
         call: impl FnOnce() -> Result<T, E>,

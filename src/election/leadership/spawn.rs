@@ -12,9 +12,11 @@ use crate::election::model::{Error, WorkResult};
 
 const THREAD_NAME: &str = "tr-spawn";
 
+/// # Spawning a job
 impl Leadership {
     /// Runs a job on a new thread, with the protection of [leader work](crate::election::Builder::lead). Call it from
     /// `on_promote`, from a service's start or from any other code that has the term, as often as you like.
+    /// For work on a thread that you already have, use [`hold_release`](Self::hold_release).
     ///
     /// - The job must return when its term ends: use [`sleep`](Self::sleep), [`check`](Self::check) or [`lost`](Self::lost).
     ///   The release waits for it as for a [guard](Self::hold_release), up to the
@@ -32,23 +34,29 @@ impl Leadership {
     /// # Examples
     ///
     /// ```
+    /// use std::sync::mpsc::{self, Sender};
     /// use std::time::Duration;
     /// use taskrunner::election::{Elector, Leadership, MemoryStore, WorkResult};
     ///
-    /// fn send_invoices(leadership: Leadership) -> WorkResult {
+    /// fn send_invoices(leadership: &Leadership, outbox: &Sender<&'static str>) -> WorkResult {
     ///     loop {
     ///         leadership.alive();
-    ///         println!("sending the invoices that are due");
+    ///         outbox.send("an invoice")?;
     ///         leadership.sleep(Duration::from_secs(2))?;
     ///     }
     /// }
     ///
+    /// let (outbox, sent) = mpsc::channel();
     /// let elector = Elector::builder(MemoryStore::new(), "invoices")
-    ///     .on_promote(|leadership| leadership.spawn(send_invoices))
+    ///     .on_promote(move |leadership| {
+    ///         let outbox = outbox.clone();
+    ///         leadership.spawn(move |leadership| send_invoices(&leadership, &outbox));
+    ///     })
     ///     .start()?;
-    /// elector.wait_for_leadership(None)?;
+    ///
+    /// assert_eq!(sent.recv_timeout(Duration::from_secs(10))?, "an invoice");
     /// elector.stop()?; // Waits for the job.
-    /// # Ok::<(), taskrunner::election::Error>(())
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn spawn(&self, job: impl FnOnce(Leadership) -> WorkResult + Send + 'static) {
         // A service's start function counts as stoppable once it keeps checking its term. If it is the caller, the
