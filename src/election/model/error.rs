@@ -13,12 +13,37 @@ use cause::Cause;
 use crate::base::{MAX_MESSAGE_CHARS, abridged, with_causes};
 use crate::redis::{CallError, ErrorClass, ErrorCode};
 
-/// What leader work returns. The `?` operator makes one of any error.
+/// What leader work returns. The `?` operator converts any error that is `Send` and `Sync`, an `anyhow::Error` or a string.
 ///
 /// `Ok(())` means that there is nothing more to do in this term, and the instance goes on leading. After an error it steps down
 /// and does not contend for one `wait`, so that another instance can try.
 ///
 /// The error of [`Leadership::check`](crate::election::Leadership::check) is not a failure, even if `anyhow` or your own error type wraps it.
+///
+/// # Other kinds of result
+///
+/// - **`anyhow::Result<()>`** is a different type, so wrap the call: `.lead(|leadership| Ok(job(&leadership)?))`.
+///   [`Builder::lead`](crate::election::Builder::lead) has an example.
+/// - **`Box<dyn Error>`** is neither `Send` nor `Sync`, so `?` cannot convert it. Change your function to return
+///   `Box<dyn Error + Send + Sync>`. If you cannot, convert its error to a string, but never the error of `check` or `sleep`.
+///
+/// ```
+/// use std::error::Error;
+/// use taskrunner::election::{Leadership, WorkResult};
+///
+/// fn load_rates() -> Result<Vec<f64>, Box<dyn Error>> {
+///     Err("the file is missing".into())
+/// }
+///
+/// fn job(leadership: Leadership) -> WorkResult {
+///     leadership.check()?;
+///     let rates = load_rates().map_err(|error| error.to_string())?;
+///     println!("{} rates", rates.len());
+///     Ok(())
+/// }
+///
+/// assert_eq!(job(Leadership::for_test(1)).unwrap_err().to_string(), "the file is missing");
+/// ```
 pub type WorkResult = Result<(), Box<dyn StdError + Send + Sync>>;
 
 /// What went wrong, where, and (in its message) what to do about it.

@@ -83,7 +83,8 @@ impl ServiceError<NotSendable> for Box<dyn StdError> {
 /// What a service's stop returns.
 #[diagnostic::on_unimplemented(
     message = "the stop of a service must return `()`, a `Result<(), E>` or the result of joining a thread, not `{Self}`",
-    note = "the service must have stopped when the function returns, so block on a future"
+    note = "if the `Ok` has a value, discard it, as in `child.wait().map(drop)`",
+    note = "if this is a future, block on it: the service must have stopped when the function returns"
 )]
 pub trait StopResult<Kind> {
     /// Converts the stop's result to that of the leader work, so that a failed stop is reported.
