@@ -64,6 +64,7 @@ impl ShardsBuilder {
     /// # Examples
     ///
     /// ```
+    /// use std::{sync::mpsc, time::Duration};
     /// use taskrunner::election::{MemoryStore, Shards};
     /// # struct Consumer;
     /// # impl Consumer {
@@ -71,11 +72,14 @@ impl ShardsBuilder {
     /// #     fn close(self) {}
     /// # }
     ///
+    /// let (started, topics) = mpsc::channel();
+    /// let start = move |topic: &str, _| Consumer::start(topic).inspect(|_| _ = started.send(topic.to_owned()));
     /// let shards = Shards::builder(MemoryStore::new(), "consumers", ["orders", "refunds"])
-    ///     .service(|topic, _leadership| Consumer::start(topic), Consumer::close)
+    ///     .service(start, Consumer::close)
     ///     .start()?;
+    /// while topics.recv_timeout(Duration::from_secs(10))? != "orders" {}
     /// shards.stop()?;
-    /// # Ok::<(), taskrunner::election::Error>(())
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn service<S, E, R, StartKind, StopKind>(
         mut self,

@@ -41,21 +41,23 @@ const LONGEST_NAME: usize = 256;
 /// # Examples
 ///
 /// ```
-/// use std::time::Duration;
+/// use std::{sync::mpsc, time::Duration};
 /// use taskrunner::election::{MemoryStore, Shards};
 ///
+/// let (poll, polled) = mpsc::channel();
 /// let shards = Shards::builder(MemoryStore::new(), "feeds", ["acme", "globex"])
-///     .lead(|feed, leadership| {
+///     .lead(move |feed, leadership| {
 ///         loop {
-///             println!("polling {feed}");
+///             poll.send(feed.to_owned())?;
 ///             leadership.sleep(Duration::from_secs(10))?;
 ///         }
 ///     })
 ///     .start()?;
 /// shards.wait_until_ready(Duration::from_secs(10))?;
 /// shards.add("initech")?;
+/// while polled.recv_timeout(Duration::from_secs(30))? != "initech" {}
 /// shards.stop()?;
-/// # Ok::<(), taskrunner::election::Error>(())
+/// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[must_use = "dropping an instance stops it, so it would never hold a shard; keep it in a variable"]
 pub struct Shards {
