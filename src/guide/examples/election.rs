@@ -3,10 +3,14 @@
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::{io, io::Write, sync::mpsc, time::Duration};
-use taskrunner::election::{Elector, WorkResult};
+use taskrunner::election::{Elector, Leadership, WorkResult};
 
-fn send_invoices() -> WorkResult {
-    Ok(writeln!(io::stdout(), "sending the invoices that are due")?)
+fn send_invoices(leadership: Leadership) -> WorkResult {
+    loop {
+        leadership.alive();
+        writeln!(io::stdout(), "sending the invoices that are due")?;
+        leadership.sleep(Duration::from_secs(2))?; // Fails once this instance no longer leads.
+    }
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -18,13 +22,7 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
         .on_promote(|leadership| println!("{} leads, token {}", std::process::id(), leadership.token()))
         .on_demote(|demotion| println!("no longer leads: {}", demotion.reason))
         .heartbeat(Duration::from_secs(30)) // The job must call `alive` this often, except during `sleep`.
-        .lead(move |leadership| {
-            loop {
-                leadership.alive();
-                send_invoices()?; // After an error, a panic or a hang, another instance takes over.
-                leadership.sleep(Duration::from_secs(2))?; // Fails once this instance no longer leads.
-            }
-        })
+        .lead(send_invoices) // After an error, a panic or a hang, another instance takes over.
         .start()?;
     signals.recv()?; // The rest of your program runs on every instance.
     Ok(elector.stop()?) // Ends the job and hands over.
