@@ -1,5 +1,40 @@
 //! The task queue: the instances of a group share its tasks, and the leader enqueues delayed and periodic ones.
 //!
+//! It needs the feature `runner`:
+//!
+//! ```sh
+//! cargo add --path ../taskrunner --features runner
+//! ```
+//!
+//! # Example
+//!
+//! Define a [`Task`], give its handler to a [`TaskRunner`], and dispatch it with a [`Client`]:
+//!
+//! ```no_run
+//! use std::sync::mpsc;
+//! use std::time::Duration;
+//! use taskrunner::runner::{Client, Context, Task, TaskRunner};
+//!
+//! let mail = Task::<String>::new("mail").retries(5);
+//! let (done, finished) = mpsc::channel();
+//! let runner = TaskRunner::builder("redis://127.0.0.1/", "example")
+//!     .task(&mail, move |_: &Context, to| done.send(format!("sent to {to}")))
+//!     .on_error(|error| eprintln!("{error}"))
+//!     .start()?;
+//!
+//! // From here or any other process:
+//! let client = Client::builder("redis://127.0.0.1/", "example").connect()?;
+//! mail.dispatch(&client, "ada")?;
+//!
+//! // A stop does not empty the queue, so wait for the task first.
+//! assert_eq!(finished.recv_timeout(Duration::from_secs(10))?, "sent to ada");
+//! runner.stop(Duration::from_secs(30))?;
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! [`TaskRunner`] has a whole program, with retries, a schedule and a cancellation. For tests without a server, see
+//! [`TestClient`].
+//!
 //! # What it promises
 //!
 //! - **A task runs at least once**, whenever an instance is killed. It can run again, so make handlers idempotent.
@@ -10,31 +45,6 @@
 //! - **Every wait is bounded**, including [`stop`](TaskRunner::stop).
 //!
 //! Tasks that Redis loses in a restart or a failover are gone.
-//!
-//! # Example
-//!
-//! ```no_run
-//! use std::time::Duration;
-//! use taskrunner::runner::{Client, Context, Task, TaskRunner};
-//!
-//! let mail = Task::<String>::new("mail").retries(5);
-//! let runner = TaskRunner::builder("redis://127.0.0.1/", "example")
-//!     .task(&mail, |context: &Context, to| {
-//!         println!("to {to}, attempt {}", context.attempt());
-//!         Ok::<(), std::io::Error>(())
-//!     })
-//!     .on_error(|error| eprintln!("{error}"))
-//!     .start()?;
-//!
-//! // From here or any other process:
-//! let client = Client::builder("redis://127.0.0.1/", "example").connect()?;
-//! mail.dispatch(&client, "ada")?;
-//! mail.dispatch_after(&client, "grace", Duration::from_millis(200))?;
-//!
-//! println!("leader: {}, {:?}", runner.is_leader(), runner.stats()?);
-//! runner.stop(Duration::from_secs(30))?;
-//! # Ok::<(), taskrunner::runner::Error>(())
-//! ```
 //!
 //! # Where to look
 //!
@@ -50,6 +60,9 @@
 
 // From the bottom up, the layers are `model`, `settings`, `store`, `diagnosis`, `shared`, `client`, then `worker` and `leader`,
 // and then the builder and the runner. The queue knows no record, job or crontab.
+// Rustdoc lists methods in the order of their modules, and `Task::new` should come first.
+pub(crate) mod model;
+
 mod backoff;
 mod builder;
 mod client;
@@ -57,7 +70,6 @@ mod deprecated;
 pub(crate) mod diagnosis;
 mod error;
 mod leader;
-pub(crate) mod model;
 mod settings;
 mod shared;
 mod store;

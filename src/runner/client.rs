@@ -1,33 +1,43 @@
 //! Dispatching and inspecting tasks from any process, what a task's code sees, and the test client.
 //! It reaches Redis only through the store.
 
-mod backend;
-mod cancel;
-mod context;
-mod dispatch;
-mod failures;
+// Rustdoc lists methods in the order of their modules. The blank lines keep rustfmt from sorting these.
 mod handle;
-mod hooks;
+
+mod dispatch;
+
+mod cancel;
+
+mod schedules;
+
+mod failures;
+
 mod inspect;
+
+mod workflow;
+
+mod relay;
+
+mod migration;
+
+mod backend;
+mod context;
+mod hooks;
 mod inspector;
 mod middleware;
-mod migration;
 mod orphans;
 mod payload;
 mod prepare;
 mod redis_queue;
-mod relay;
 #[cfg(feature = "cli")]
 mod schedule_edit;
 mod schedule_locks;
-mod schedules;
 mod server_queues;
 mod test_context;
 mod test_queue;
 mod test_registration;
 mod testing;
 mod unused_options;
-mod workflow;
 
 pub use context::Context;
 pub use dispatch::{DelayedTask, Dispatch, Dispatched};

@@ -2,6 +2,9 @@
 //!
 //! Nothing here does I/O, reads a clock or starts a thread.
 
+// Rustdoc lists methods in the order of their modules, and `Task::new` should come first.
+mod task;
+
 mod autoscale;
 mod counts;
 mod ending;
@@ -25,7 +28,6 @@ mod stats;
 mod streak;
 mod summary;
 mod suspicion;
-mod task;
 mod time;
 mod turns;
 mod wait;

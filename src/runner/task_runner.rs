@@ -19,59 +19,93 @@
 //! A panic in one of the runner's own threads is reported as a `System` error, and the other threads continue. Without
 //! `tr-settle`, `tr-heartbeat` or `tr-keeper`, the instance starts no more tasks.
 
+// Rustdoc lists methods in the order of their modules.
+mod stop;
+
+mod dispatch;
 mod health;
 mod metrics;
 pub(super) mod page;
-mod stop;
 
 use std::fmt;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::Receiver;
-use serde::Serialize;
 
 use self::stop::StopState;
-use super::builder::Builder;
-use super::client::{Client, DelayedTask};
+use super::client::Client;
 use super::error::Error;
 #[cfg(doc)]
 use super::error::ErrorKind;
-use super::model::{Cancellation, Stats};
+use super::model::Stats;
 use super::threads::Threads;
 use super::worker::instance::Instance;
-use crate::election::{self, Elector, RedisStore};
+use crate::election::Elector;
 
-/// One instance of a group. It runs the tasks of the group's queue, and while it leads, it also does the group's
-/// chores.
+/// Runs a group's tasks on a pool of worker threads.
 ///
-/// All methods can be called from any thread.
+/// Start one in each process that should do the work. The runners of a group share its tasks, and elect a leader that enqueues
+/// the delayed and periodic ones. A process that only dispatches tasks needs just a [`Client`].
 ///
 /// # Examples
 ///
+/// This program has a task with retries, a schedule and a cancellation. It needs:
+///
+/// ```sh
+/// cargo add --path ../taskrunner --features runner
+/// cargo add ctrlc --features termination
+/// ```
+///
 /// ```no_run
+/// use std::sync::mpsc;
 /// use std::time::Duration;
-/// use taskrunner::runner::{Context, TaskRunner};
+/// use taskrunner::runner::{Cancellation, Context, Schedule, Task, TaskResult, TaskRunner};
 ///
-/// let runner = TaskRunner::builder("redis://127.0.0.1/", "example")
-///     .task("hello", |_: &Context, name: String| {
-///         println!("hello {name}");
-///         Ok::<(), std::io::Error>(())
-///     })
-///     .start()?;
-/// runner.dispatch("hello", "world")?;
-/// runner.stop(Duration::from_secs(30))?;
-/// # Ok::<(), taskrunner::runner::Error>(())
+/// fn send_mail(context: &Context, to: String) -> TaskResult {
+///     if context.attempt() == 1 {
+///         return Err("the mail server is busy".into()); // It is retried after about 5 s.
+///     }
+///     println!("sent to {to}");
+///     Ok(())
+/// }
+///
+/// fn main() -> Result<(), Box<dyn std::error::Error>> {
+///     let (signal, signals) = mpsc::channel();
+///     ctrlc::set_handler(move || _ = signal.send(()))?;
+///
+///     let mail = Task::<String>::new("mail").retries(5).timeout(Duration::from_secs(60));
+///     let runner = TaskRunner::builder("redis://127.0.0.1/", "shop")
+///         .task(&mail, send_mail)
+///         .periodic(&mail, "sales@example.com", Schedule::cron("0 8 * * MON", "Europe/Berlin"))
+///         .on_error(|error| eprintln!("{error}"))
+///         .start()?;
+///
+///     let client = runner.client();
+///     mail.dispatch(client, "ada@example.com")?;
+///     let reminder = mail.dispatch_after(client, "grace@example.com", Duration::from_secs(3600))?;
+///     assert_eq!(client.cancel(reminder.id())?, Cancellation::Removed);
+///
+///     signals.recv()?; // Works until Ctrl-C or SIGTERM.
+///     runner.stop(Duration::from_secs(30))?;
+///     Ok(())
+/// }
 /// ```
 ///
-/// The compiler warns about a runner that is not kept, since it would stop at once:
+/// A task can run more than once, for example after a crash, so make handlers safe to repeat. To test them without a
+/// server, use [`Builder::for_test`](super::Builder::for_test).
 ///
-/// ```compile_fail
-/// # #![deny(unused_must_use)]
-/// taskrunner::runner::TaskRunner::builder("redis://127.0.0.1/", "example").start()?;
-/// # Ok::<(), taskrunner::runner::Error>(())
-/// ```
+/// # Methods by purpose
+///
+/// | To | Use |
+/// |---|---|
+/// | start and stop | [`builder`](Self::builder), [`stop`](Self::stop) |
+/// | dispatch and cancel tasks | [`client`](Self::client), or shortcuts such as [`dispatch`](Self::dispatch) and [`cancel`](Self::cancel) |
+/// | serve a liveness probe and metrics | [`health`](Self::health), [`metrics`](Self::metrics) |
+/// | see what is going on | [`activity`](Self::activity), [`stats`](Self::stats), [`is_leader`](Self::is_leader) |
+///
+/// All methods can be called from any thread. Dropping the runner stops it without a grace period.
+#[doc(alias = "worker", alias = "consumer", alias = "server")]
 #[must_use = "dropping the task runner stops it; keep it in a variable for as long as it should run tasks"]
 pub struct TaskRunner {
     pub(super) instance: Arc<Instance>,
@@ -113,16 +147,8 @@ pub struct Activity {
     pub missed: u64,
 }
 
+/// # The state of the instance and its group
 impl TaskRunner {
-    /// Configures an instance of this group, on the server with this URL or in this store.
-    pub fn builder<S>(store: S, group: impl Into<String>) -> Builder
-    where
-        S: TryInto<RedisStore>,
-        S::Error: Into<election::Error>,
-    {
-        Builder::new(store.try_into().map_err(Into::into), group.into())
-    }
-
     pub(super) fn new(instance: Instance, client: Client) -> Self {
         let (stop, stopped) = StopState::new();
         Self {
@@ -134,31 +160,19 @@ impl TaskRunner {
         }
     }
 
-    /// Whether this instance leads its group now. It compares a deadline with the clock.
-    #[must_use]
-    pub fn is_leader(&self) -> bool {
-        self.instance.elector.is_leader()
-    }
-
-    /// The task runner's elector. If you stop only the elector, this instance goes on as a follower and never leads
-    /// again.
-    pub fn elector(&self) -> &Elector {
-        &self.instance.elector
-    }
-
-    /// A client of the same queue. It works until the task runner is stopped.
-    #[must_use]
-    pub fn client(&self) -> &Client {
-        &self.client
-    }
-
-    /// This instance's name in consumers and records.
-    #[must_use]
-    pub fn host(&self) -> &str {
-        &self.instance.host
-    }
-
-    /// What this instance does now, and has done since its start. It makes no call to the server.
+    /// What this instance does now, and has done since its start. It makes no call to the server. For the whole group, use
+    /// [`stats`](Self::stats).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// # let runner = taskrunner::runner::TaskRunner::builder("redis://127.0.0.1/", "shop").start()?;
+    /// let here = runner.activity();
+    /// println!("{} of this instance's {} workers are busy", here.busy, here.workers);
+    /// let group = runner.stats()?;
+    /// println!("{} tasks are waiting for {} instances", group.waiting, group.instances);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     #[must_use]
     pub fn activity(&self) -> Activity {
         let Instance { pool, counters, callbacks, handlers, .. } = &*self.instance;
@@ -177,68 +191,36 @@ impl TaskRunner {
         }
     }
 
-    /// Adds a task to the queue, like [`Client::dispatch`].
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Client::dispatch`]; [`Stopped`](ErrorKind::Stopped).
-    pub fn dispatch(&self, task: &str, payload: &(impl Serialize + ?Sized)) -> Result<String, Error> {
-        self.client.dispatch(task, payload)
-    }
-
-    /// Adds a task that goes to the queue after this delay, like [`Client::dispatch_after`].
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Client::dispatch_after`]; [`Stopped`](ErrorKind::Stopped).
-    pub fn dispatch_after(
-        &self,
-        task: &str,
-        payload: &(impl Serialize + ?Sized),
-        delay: Duration,
-    ) -> Result<DelayedTask, Error> {
-        self.client.dispatch_after(task, payload, delay)
-    }
-
-    /// Adds a task that goes to the queue at this time, like [`Client::dispatch_at`].
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Client::dispatch_at`]; [`Stopped`](ErrorKind::Stopped).
-    pub fn dispatch_at(
-        &self,
-        task: &str,
-        payload: &(impl Serialize + ?Sized),
-        time: SystemTime,
-    ) -> Result<DelayedTask, Error> {
-        self.client.dispatch_at(task, payload, time)
-    }
-
-    /// Cancels a task, like [`Client::cancel`].
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Client::cancel`]; [`Stopped`](ErrorKind::Stopped).
-    pub fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
-        self.client.cancel(id)
-    }
-
-    /// Cancels a delayed task, like [`Client::cancel_delayed`].
-    ///
-    /// # Errors
-    ///
-    /// Those of [`Client::cancel_delayed`]; [`Stopped`](ErrorKind::Stopped).
-    pub fn cancel_delayed(&self, delayed: &DelayedTask) -> Result<bool, Error> {
-        self.client.cancel_delayed(delayed)
-    }
-
-    /// Reads the state of the group and its queue, like [`Client::stats`].
+    /// Reads the state of the group and its queue from Redis: a shortcut for [`Client::stats`]. For this instance alone, use
+    /// [`activity`](Self::activity).
     ///
     /// # Errors
     ///
     /// Those of [`Client::stats`]; [`Stopped`](ErrorKind::Stopped).
+    ///
+    /// # Examples
+    ///
+    /// See [`activity`](Self::activity).
     pub fn stats(&self) -> Result<Stats, Error> {
         self.client.stats()
+    }
+
+    /// Whether this instance leads its group now. It compares a deadline with the clock.
+    #[must_use]
+    pub fn is_leader(&self) -> bool {
+        self.instance.elector.is_leader()
+    }
+
+    /// The task runner's elector. If you stop only the elector, this instance goes on as a follower and never leads
+    /// again.
+    pub fn elector(&self) -> &Elector {
+        &self.instance.elector
+    }
+
+    /// This instance's name in consumers and records.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        &self.instance.host
     }
 }
 

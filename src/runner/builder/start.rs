@@ -82,7 +82,47 @@ struct Workload {
     failed_task_callback: Option<Box<FailedTaskCallback>>,
 }
 
+/// # Starting
 impl Builder {
+    /// Checks the options and starts the threads. It does no network I/O: if the server cannot be reached, the task
+    /// runner reports that to [`on_error`](Self::on_error) and tries again.
+    ///
+    /// # Errors
+    ///
+    /// [`Permanent`](ErrorKind::Permanent) for an invalid option; [`System`](ErrorKind::System) if the
+    /// system refuses a thread or a descriptor.
+    ///
+    /// # Examples
+    ///
+    /// See [`TaskRunner`](crate::runner::TaskRunner#examples).
+    #[doc(alias = "build", alias = "run")]
+    pub fn start(mut self) -> Result<TaskRunner, Error> {
+        let CheckedOptions { redis, store, stores, tasks, schedules } = self.check()?;
+        warn_of_rare_decisions(&self.settings);
+        warn_of_unserved_tasks(&self.handlers, &stores)?;
+        let handlers = with_metrics(self.handlers, &stores)?;
+        let monitored = monitored_queues(&tasks, &stores)?;
+        let ServedQueues { queues, settlers } = served_queues(stores, &self.settings);
+        let Self { hooks, failed_task_callback, .. } = self;
+        let workload = Workload { queues, monitored, schedules, handlers, hooks, failed_task_callback };
+
+        let (callback_queue, events) = CallbackQueue::new();
+        let shared = SharedParts::new(store, tasks, self.settings, callback_queue);
+        let client = shared.client().with_hooks(self.dispatch_hooks);
+        let LeaderParts { chores, closures } =
+            shared.leader_parts(self.policy, &self.callbacks, &workload.schedules);
+
+        let election = configure_election(redis, self.group, &shared.settings, self.election)?;
+        let event_threads = self.callbacks.into_threads(&shared.callbacks, events);
+        let elector = start_elector(election, chores)?;
+
+        // If anything fails from here on, dropping the task runner ends what has started.
+        let runner = TaskRunner::new(shared.into_instance(workload, elector, &client), client);
+        let callback_threads = CallbackThreads { event_threads, closures };
+        spawn_threads(&runner, callback_threads, settlers)?;
+        Ok(runner)
+    }
+
     /// Returns a [`TestClient`] with this builder's handlers, queues, middleware, `on_dispatch` and `on_dead_letter`, so that
     /// [`run_all`](TestClient::run_all) tests your real registration. It never connects to the server.
     ///
@@ -91,6 +131,10 @@ impl Builder {
     /// # Errors
     ///
     /// [`Permanent`](ErrorKind::Permanent) for an option that [`start`](Self::start) would refuse.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     pub fn for_test(mut self) -> Result<TestClient, Error> {
         let tasks = self.check()?.tasks;
         let handlers = self.handlers.into_iter().map(|handler| (handler.task, handler.bare)).collect();
@@ -124,40 +168,6 @@ impl Builder {
         let stores = stores.collect::<Result<Vec<_>, _>>()?;
         let schedules = declare(std::mem::take(&mut self.periodic), &tasks, &self.handlers, &stores)?;
         Ok(CheckedOptions { redis, store, stores, tasks, schedules })
-    }
-
-    /// Checks the options and starts the threads. It does no network I/O: if the server cannot be reached, the task
-    /// runner reports that to [`on_error`](Self::on_error) and tries again.
-    ///
-    /// # Errors
-    ///
-    /// [`Permanent`](ErrorKind::Permanent) for an invalid option; [`System`](ErrorKind::System) if the
-    /// system refuses a thread or a descriptor.
-    pub fn start(mut self) -> Result<TaskRunner, Error> {
-        let CheckedOptions { redis, store, stores, tasks, schedules } = self.check()?;
-        warn_of_rare_decisions(&self.settings);
-        warn_of_unserved_tasks(&self.handlers, &stores)?;
-        let handlers = with_metrics(self.handlers, &stores)?;
-        let monitored = monitored_queues(&tasks, &stores)?;
-        let ServedQueues { queues, settlers } = served_queues(stores, &self.settings);
-        let Self { hooks, failed_task_callback, .. } = self;
-        let workload = Workload { queues, monitored, schedules, handlers, hooks, failed_task_callback };
-
-        let (callback_queue, events) = CallbackQueue::new();
-        let shared = SharedParts::new(store, tasks, self.settings, callback_queue);
-        let client = shared.client().with_hooks(self.dispatch_hooks);
-        let LeaderParts { chores, closures } =
-            shared.leader_parts(self.policy, &self.callbacks, &workload.schedules);
-
-        let election = configure_election(redis, self.group, &shared.settings, self.election)?;
-        let event_threads = self.callbacks.into_threads(&shared.callbacks, events);
-        let elector = start_elector(election, chores)?;
-
-        // If anything fails from here on, dropping the task runner ends what has started.
-        let runner = TaskRunner::new(shared.into_instance(workload, elector, &client), client);
-        let callback_threads = CallbackThreads { event_threads, closures };
-        spawn_threads(&runner, callback_threads, settlers)?;
-        Ok(runner)
     }
 }
 

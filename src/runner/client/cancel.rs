@@ -12,9 +12,12 @@ use crate::runner::error::ErrorKind;
 use crate::runner::model::{Cancellation, DelayedMessage, Task, TaskLookup, TaskState};
 use crate::runner::store::is_denied;
 
+/// # Cancelling
 impl Client {
-    /// Cancels a task, wherever it is: in the queue, delayed, waiting for a retry, or running. Takes the id that
-    /// [`dispatch`](Self::dispatch), [`DelayedTask::id`] and [`Context::id`](crate::runner::Context::id) return.
+    /// Cancels a task by its id, wherever it is: in the queue, delayed, waiting for a retry, or running. This is the usual way
+    /// to cancel.
+    ///
+    /// It takes the id that [`dispatch`](Self::dispatch), [`DelayedTask::id`] and [`Context::id`](crate::runner::Context::id) return.
     ///
     /// It looks in this client's queue, and in those that its runner or its declared tasks name. [`Task::cancel`] and a
     /// client from [`for_queue`](Self::for_queue) look in one queue only, which is faster.
@@ -37,6 +40,29 @@ impl Client {
     /// [`Transient`](ErrorKind::Transient) and [`Permanent`](ErrorKind::Permanent); [`Unknown`](ErrorKind::Unknown) if
     /// no reply came: try again. Nothing is cancelled if several queues turn out to have a task with this id, which
     /// [other producers](crate::guide::dispatching#ids) can cause.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Cancellation, Context, Error, Task, TestClient};
+    ///
+    /// // A thread cannot be killed, so a long handler has to check for cancellation.
+    /// fn export_pages(context: &Context, pages: u32) -> Result<(), Error> {
+    ///     for page in 1..=pages {
+    ///         context.sleep(Duration::ZERO)?; // Returns an error once the task should end.
+    ///         println!("page {page}");
+    ///     }
+    ///     Ok(())
+    /// }
+    ///
+    /// let (export, client) = (Task::<u32>::new("export"), TestClient::new());
+    /// let id = export.dispatch(&client, &500)?;
+    /// assert_eq!(client.cancel(&id)?, Cancellation::Removed); // `Requested` if an instance has fetched it.
+    /// assert_eq!(client.run(&export, export_pages)?, 0);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "abort", alias = "revoke", alias = "delete")]
     pub fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
         let others = self.other_known_queues();
         if others.is_empty() {
@@ -76,8 +102,9 @@ impl Client {
         matches!(lookup, Ok(TaskLookup::Found(task)) if task.state != TaskState::Dead)
     }
 
-    /// Cancels a delayed task of any queue. Returns true if it was still delayed, and will never run; false if it had gone to the
-    /// queue or was cancelled before.
+    /// Cancels a task only if it is still delayed. Unlike [`cancel`](Self::cancel), it never searches, and works for any queue.
+    ///
+    /// Returns true if the task was still delayed, and will never run; false if it had gone to the queue or was cancelled before.
     ///
     /// On a cluster, a task that is cancelled at the moment at which it is due may run nevertheless.
     ///
@@ -85,15 +112,38 @@ impl Client {
     ///
     /// [`Transient`](ErrorKind::Transient) and [`Permanent`](ErrorKind::Permanent); [`Unknown`](ErrorKind::Unknown) if
     /// no reply came: try again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Task, TestClient};
+    ///
+    /// let (remind, client) = (Task::<String>::new("remind"), TestClient::new());
+    /// let hour = Duration::from_secs(3600);
+    /// let reminder = remind.dispatch_after(&client, "ada", hour)?;
+    ///
+    /// // Puts the reminder off, unless it is too late for that.
+    /// if client.cancel_delayed(&reminder)? {
+    ///     remind.dispatch_after(&client, "ada", 2 * hour)?;
+    /// }
+    /// client.assert_dispatched_after(&remind, "ada", 2 * hour);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn cancel_delayed(&self, delayed: &DelayedTask) -> Result<bool, Error> {
         self.cancel_entry(delayed.entry())
     }
 
-    /// Cancels a delayed task by its [entry](DelayedTask::entry), like [`cancel_delayed`](Self::cancel_delayed).
+    /// Like [`cancel_delayed`](Self::cancel_delayed), for when you have only the task's [entry](DelayedTask::entry): a string that
+    /// you have stored, or got from [`delayed`](Self::delayed).
     ///
     /// # Errors
     ///
     /// Those of [`cancel_delayed`](Self::cancel_delayed).
+    ///
+    /// # Examples
+    ///
+    /// See [`delayed`](Self::delayed).
     pub fn cancel_entry(&self, entry: &str) -> Result<bool, Error> {
         let queue = DelayedMessage::parse(entry.as_bytes()).map(|delayed| delayed.queue).unwrap_or_default();
         // An entry without a valid queue can only be in the shared set, or have been listed by this client.
@@ -102,12 +152,27 @@ impl Client {
     }
 }
 
+/// # Cancelling
 impl<P> Task<P> {
-    /// Like [`Client::cancel`], in the queue to which [`dispatch`](Self::dispatch) sends this task.
+    /// Like [`Client::cancel`], but looks only in the queue to which [`dispatch`](Self::dispatch) sends this task. Prefer it if the
+    /// task [names a queue](Self::queue).
     ///
     /// # Errors
     ///
     /// Those of [`Client::cancel`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Cancellation, Task, TestClient};
+    ///
+    /// let (remind, client) = (Task::<String>::new("remind").queue("mail"), TestClient::new());
+    /// let reminder = remind.dispatch_after(&client, "ada", Duration::from_secs(3600))?;
+    /// assert_eq!(remind.cancel(&client, reminder.id())?, Cancellation::Removed);
+    /// assert!(client.dispatched(&remind).is_empty());
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn cancel(&self, client: &Client, id: &str) -> Result<Cancellation, Error> {
         client.for_queue(self.as_ref().queue().unwrap_or(client.queue_name()))?.cancel(id)
     }

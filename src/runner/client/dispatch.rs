@@ -24,11 +24,12 @@ use crate::runner::error::ErrorKind;
 use crate::runner::model::{AnyTask, Task};
 use crate::runner::store::DueTime;
 
+/// # Dispatching by name
 impl Client {
-    /// Adds a task to [its queue](Task::queue), and returns its id there. For more options, see [`prepare`](Self::prepare).
+    /// Adds a task to [its queue](Task::queue) by name, and returns its id. If you have the [`Task`], prefer [`Task::dispatch`],
+    /// which checks the payload's type at compile time.
     ///
-    /// The task must be [declared](super::ClientBuilder::task). [`Task::dispatch`] does not need that, and checks the payload's
-    /// type when it is compiled.
+    /// The task must be [declared](super::ClientBuilder::task). For more options, see [`prepare`](Self::prepare).
     ///
     /// # Errors
     ///
@@ -40,8 +41,81 @@ impl Client {
     ///
     /// On a cluster, the lock of a unique task can outlive an error if its node does not answer. The task is then a
     /// `Duplicate` until the lock expires.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use taskrunner::runner::Client;
+    ///
+    /// let client = Client::builder("redis://127.0.0.1/", "shop").task("mail").connect()?;
+    /// let id = client.dispatch("mail", "ada@example.com")?;
+    /// println!("dispatched as {id}");
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "enqueue", alias = "push", alias = "submit")]
     pub fn dispatch(&self, task: &str, payload: &(impl Serialize + ?Sized)) -> Result<String, Error> {
         self.dispatch_one(&self.task(task)?, payload)
+    }
+
+    /// Adds a task that goes to the queue after this delay, by the server's clock. At most 200 years.
+    ///
+    /// The group's leader moves it, never early, and usually less than a millisecond late. A unique task takes its lock at
+    /// that time. If another one holds the lock, the task is dropped, which the leader reports to
+    /// [`on_error`](crate::runner::Builder::on_error). The leader has to know that the task is unique, so run or
+    /// [declare](crate::runner::Builder::declare) it on every instance.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`dispatch`](Self::dispatch) except `Duplicate`; [`Permanent`](ErrorKind::Permanent) for a longer
+    /// delay.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::TestClient;
+    ///
+    /// let (client, hour) = (TestClient::new(), Duration::from_secs(3600));
+    /// client.dispatch_after("remind", "ada", hour)?;
+    /// client.assert_dispatched_after("remind", "ada", hour);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "enqueue_in", alias = "delay")]
+    pub fn dispatch_after(
+        &self,
+        task: &str,
+        payload: &(impl Serialize + ?Sized),
+        delay: Duration,
+    ) -> Result<DelayedTask, Error> {
+        self.dispatch_later(&self.task(task)?, payload, DueTime::After(delay))
+    }
+
+    /// Adds a task that goes to the queue at this time, by the server's clock. A time in the past means at once. At
+    /// most 200 years after 1970.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`dispatch_after`](Self::dispatch_after).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::{Duration, UNIX_EPOCH};
+    /// use taskrunner::runner::TestClient;
+    ///
+    /// let new_year_2100 = UNIX_EPOCH + Duration::from_secs(4_102_444_800);
+    /// let greeting = TestClient::new().dispatch_at("greet", "ada", new_year_2100)?;
+    /// assert_eq!(greeting.due(), new_year_2100);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "enqueue_at")]
+    pub fn dispatch_at(
+        &self,
+        task: &str,
+        payload: &(impl Serialize + ?Sized),
+        time: SystemTime,
+    ) -> Result<DelayedTask, Error> {
+        self.dispatch_later(&self.task(task)?, payload, due_at(time))
     }
 
     /// Adds a task to the queue for each payload, much faster than one by one. Returns for each of them, in their order, its id or
@@ -72,6 +146,7 @@ impl Client {
     /// }
     /// # Ok::<(), taskrunner::runner::Error>(())
     /// ```
+    #[doc(alias = "bulk")]
     #[must_use = "it says which tasks were not dispatched"]
     pub fn dispatch_many(
         &self,
@@ -84,39 +159,14 @@ impl Client {
         }
     }
 
-    /// Adds a task that goes to the queue after this delay, by the server's clock. At most 200 years.
+    /// Begins a dispatch with options, of a task that was [declared](crate::runner::ClientBuilder::task). If you have the
+    /// [`Task`], prefer [`Task::prepare`].
     ///
-    /// The group's leader moves it, never early, and usually less than a millisecond late. A unique task takes its lock at
-    /// that time. If another one holds the lock, the task is dropped, which the leader reports to
-    /// [`on_error`](crate::runner::Builder::on_error). The leader has to know that the task is unique, so run or
-    /// [declare](crate::runner::Builder::declare) it on every instance.
+    /// # Examples
     ///
-    /// # Errors
-    ///
-    /// Those of [`dispatch`](Self::dispatch) except `Duplicate`; [`Permanent`](ErrorKind::Permanent) for a longer
-    /// delay.
-    pub fn dispatch_after(
-        &self,
-        task: &str,
-        payload: &(impl Serialize + ?Sized),
-        delay: Duration,
-    ) -> Result<DelayedTask, Error> {
-        self.dispatch_later(&self.task(task)?, payload, DueTime::After(delay))
-    }
-
-    /// Adds a task that goes to the queue at this time, by the server's clock. A time in the past means at once. At
-    /// most 200 years after 1970.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`dispatch_after`](Self::dispatch_after).
-    pub fn dispatch_at(
-        &self,
-        task: &str,
-        payload: &(impl Serialize + ?Sized),
-        time: SystemTime,
-    ) -> Result<DelayedTask, Error> {
-        self.dispatch_later(&self.task(task)?, payload, due_at(time))
+    /// See [`Dispatch`](Dispatch#examples).
+    pub fn prepare(&self, task: &str) -> Dispatch<'_, AnyTask> {
+        Dispatch::new(self, self.task(task))
     }
 
     fn dispatch_one<B: Serialize + ?Sized>(&self, task: &AnyTask, payload: &B) -> Result<String, Error> {
@@ -147,15 +197,21 @@ impl Client {
     }
 }
 
+/// # Dispatching
 impl<P> Task<P> {
-    /// Adds this task to its queue, like [`Client::dispatch`], and returns the id of its entry in the stream. The
-    /// client need not declare the task.
+    /// Adds this task to its queue, and returns its id. This is the usual way to dispatch: unlike [`Client::dispatch`], it checks
+    /// the payload's type, and the client need not declare the task.
     ///
     /// The payload is a `&P`, or what `P` can be borrowed as, such as a `&str` for a `String`.
     ///
     /// # Errors
     ///
     /// Those of [`Client::dispatch`], except `UnknownTask`.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
+    #[doc(alias = "enqueue", alias = "push", alias = "submit")]
     pub fn dispatch<B>(&self, client: &Client, payload: &B) -> Result<String, Error>
     where
         P: Borrow<B>,
@@ -164,29 +220,16 @@ impl<P> Task<P> {
         client.dispatch_one(self.as_ref(), payload)
     }
 
-    /// Adds this task to its queue for each payload, like [`Client::dispatch_many`]. The payloads are `P`s or
-    /// references to them.
-    ///
-    /// # Errors
-    ///
-    /// For each task, those of [`dispatch`](Self::dispatch).
-    #[must_use = "it says which tasks were not dispatched"]
-    pub fn dispatch_many(
-        &self,
-        client: &Client,
-        payloads: impl IntoIterator<Item = impl Borrow<P>>,
-    ) -> Vec<Result<String, Error>>
-    where
-        P: Serialize,
-    {
-        client.dispatch_all::<P, _>(self.as_ref(), payloads)
-    }
-
     /// Adds this task to its queue after a delay, like [`Client::dispatch_after`].
     ///
     /// # Errors
     ///
     /// Those of [`Client::dispatch_after`], except `UnknownTask`.
+    ///
+    /// # Examples
+    ///
+    /// See [`cancel`](Self::cancel).
+    #[doc(alias = "enqueue_in", alias = "delay")]
     pub fn dispatch_after<B>(
         &self,
         client: &Client,
@@ -205,11 +248,59 @@ impl<P> Task<P> {
     /// # Errors
     ///
     /// Those of [`Client::dispatch_at`], except `UnknownTask`.
+    ///
+    /// # Examples
+    ///
+    /// See [`Client::dispatch_at`].
+    #[doc(alias = "enqueue_at")]
     pub fn dispatch_at<B>(&self, client: &Client, payload: &B, time: SystemTime) -> Result<DelayedTask, Error>
     where
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
         client.dispatch_later(self.as_ref(), payload, due_at(time))
+    }
+
+    /// Adds this task to its queue for each payload, like [`Client::dispatch_many`]. The payloads are `P`s or
+    /// references to them.
+    ///
+    /// # Errors
+    ///
+    /// For each task, those of [`dispatch`](Self::dispatch).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Task, TestClient};
+    ///
+    /// let (invoice, client) = (Task::<u32>::new("invoice"), TestClient::new());
+    /// // It is not atomic, so check every result.
+    /// for result in invoice.dispatch_many(&client, 1..=3) {
+    ///     result?;
+    /// }
+    /// assert_eq!(client.dispatched(&invoice), [1, 2, 3]);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "bulk")]
+    #[must_use = "it says which tasks were not dispatched"]
+    pub fn dispatch_many(
+        &self,
+        client: &Client,
+        payloads: impl IntoIterator<Item = impl Borrow<P>>,
+    ) -> Vec<Result<String, Error>>
+    where
+        P: Serialize,
+    {
+        client.dispatch_all::<P, _>(self.as_ref(), payloads)
+    }
+
+    /// Begins a dispatch with options: a queue, a delay, headers, an expiry or an idempotency key. The client need not declare
+    /// the task.
+    ///
+    /// # Examples
+    ///
+    /// See [`Dispatch`](Dispatch#examples).
+    pub fn prepare<'a>(&self, client: &'a Client) -> Dispatch<'a, Self> {
+        Dispatch::new(client, Ok(self.as_ref().clone()))
     }
 }

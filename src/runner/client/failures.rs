@@ -8,6 +8,9 @@ use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{DeadLetter, DeadLetterFilter, DeadLetterSummary, FailingTask, Requeued};
 
+/// # Tasks that wait for a retry
+///
+/// These methods cover this client's queue. For another one, use [`for_queue`](Self::for_queue).
 impl Client {
     /// Lists at most `limit` failed tasks that wait for their next attempt, the one that is due first at the beginning. If some
     /// become due while many are read, a task can be missing.
@@ -15,42 +18,136 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use taskrunner::runner::Client;
+    ///
+    /// let client = Client::builder("redis://127.0.0.1/", "shop").connect()?;
+    /// for task in client.failing(100)? {
+    ///     if task.error.contains("HTTP 503") {
+    ///         client.retry_task(&task.id)?;
+    ///     }
+    /// }
+    /// // Or all tasks of one name, whatever their error:
+    /// println!("{} mails are retried now", client.retry_now(Some("mail"))?);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn failing(&self, limit: u32) -> Result<Vec<FailingTask>, Error> {
         self.with_session(|session| session.inspection().list_failing(limit))
     }
 
-    /// Tries failed tasks now that wait for their next attempt: all, or those with this name. Returns how many.
+    /// Ends the backoff of all failing tasks, or of those with this **name**, and returns how many. For one task, use
+    /// [`retry_task`](Self::retry_task), and for dead letters, [`requeue`](Self::requeue).
     ///
     /// A coalescing task that has replaced a postponed one has not failed, and still waits until the postponement ends.
     ///
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats), except that some may be tried already. Call it again for the rest.
+    ///
+    /// # Examples
+    ///
+    /// See [`failing`](Self::failing).
     pub fn retry_now(&self, task: Option<&str>) -> Result<u64, Error> {
         self.with_session(|session| session.retries().make_due(task))
     }
 
-    /// Ends the backoff of the failing task with this id. Returns false if no such task is waiting for a retry.
+    /// Ends the backoff of the one failing task with this **id**. For many tasks, use [`retry_now`](Self::retry_now), and for a
+    /// dead letter, [`requeue`](Self::requeue).
+    ///
+    /// Returns false if no such task is waiting for a retry.
     ///
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats), except that the task may have been made due.
+    ///
+    /// # Examples
+    ///
+    /// See [`failing`](Self::failing).
     pub fn retry_task(&self, id: &str) -> Result<bool, Error> {
         self.with_session(|session| session.retries().make_one_due(id))
     }
+}
 
+/// # Dead letters
+///
+/// A task that has failed for good is kept as a *dead letter*, with its payload and error.
+/// These methods cover this client's queue. For another one, use [`for_queue`](Self::for_queue).
+impl Client {
     /// Lists at most `limit` of the dead letters that the filter selects, the newest at the beginning. These are the tasks
     /// that were given up and that no [callback](crate::runner::Builder::on_failed_task) took care of.
     ///
-    /// The leader deletes dead letters after 30 days, and the oldest ones if there are more than 100,000.
+    /// By [default](crate::runner::Builder::dead_letter_retention), the leader deletes dead letters after 30 days, and the oldest
+    /// ones if there are more than 100,000.
     ///
     /// Many or large ones take several calls, each within the [call limit](super::ClientBuilder::call_limit).
     ///
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Client, DeadLetterFilter};
+    ///
+    /// let client = Client::builder("redis://127.0.0.1/", "shop").connect()?;
+    /// println!("by task: {:?}", client.count_dead_letters(&DeadLetterFilter::all())?);
+    /// let mails = DeadLetterFilter::all().task("mail");
+    /// for letter in client.dead_letters(&mails, 10)? {
+    ///     println!("{:?} failed with {:?}", letter.payload, letter.error);
+    /// }
+    ///
+    /// // Once the cause is fixed, drop the mails that are out of date, and send the rest.
+    /// client.delete_dead_letters(&mails.clone().older_than(Duration::from_secs(86_400)))?;
+    /// println!("{} mails are in the queue again", client.requeue(&mails)?.tasks);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "dlq", alias = "archived")]
     pub fn dead_letters(&self, filter: &DeadLetterFilter, limit: u32) -> Result<Vec<DeadLetter>, Error> {
         self.with_session(|session| session.dead_letters().list(filter, limit))
+    }
+
+    /// Runs dead letters again. For tasks that still have retries left, use [`retry_now`](Self::retry_now) or
+    /// [`retry_task`](Self::retry_task) instead.
+    ///
+    /// It puts those that the filter selects back into the queue, oldest first. Those that are added meanwhile stay.
+    ///
+    /// A task starts afresh, with its payload, its id, and its first attempt. A unique one takes its lock again. If another
+    /// task holds the lock, it stays a dead letter, and the result names it. A delayed task that could not be moved to the
+    /// queue is due at once.
+    ///
+    /// A coalescing task also stays if a newer one with its key has succeeded since, unless the filter selects it by an id.
+    ///
+    /// Each task is moved in one step. On a cluster it is added first and then deleted, so that it can run twice if this
+    /// process dies in between. Other clients skip that dead letter meanwhile, for at most six call limits.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats), except that some may have been requeued already. Call it again for the rest.
+    ///
+    /// # Examples
+    ///
+    /// See [`dead_letters`](Self::dead_letters).
+    #[doc(alias = "redrive", alias = "replay")]
+    pub fn requeue(&self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
+        self.with_session(|session| session.dead_letters().requeue(filter))
+    }
+
+    /// Deletes the dead letters that the filter selects, and returns how many.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`stats`](Self::stats), except that some may have been deleted already. Call it again for the rest.
+    ///
+    /// # Examples
+    ///
+    /// See [`dead_letters`](Self::dead_letters).
+    pub fn delete_dead_letters(&self, filter: &DeadLetterFilter) -> Result<u64, Error> {
+        self.with_session(|session| session.dead_letters().delete(filter))
     }
 
     /// Counts the dead letters that the filter selects, by the names of their tasks. Those whose message cannot be read
@@ -59,6 +156,10 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats).
+    ///
+    /// # Examples
+    ///
+    /// See [`dead_letters`](Self::dead_letters).
     pub fn count_dead_letters(&self, filter: &DeadLetterFilter) -> Result<BTreeMap<String, u64>, Error> {
         self.with_session(|session| session.dead_letters().count(filter))
     }
@@ -82,39 +183,15 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats). The summary keeps its progress.
+    ///
+    /// # Examples
+    ///
+    /// See [Group by cause](crate::guide::lifecycle#group-by-cause).
     pub fn summarize_dead_letters(
         &self,
         summary: &mut DeadLetterSummary,
         limit: Duration,
     ) -> Result<(), Error> {
         self.with_session(|session| session.dead_letters().summarize(summary, Instant::now() + limit))
-    }
-
-    /// Puts the dead letters that the filter selects back into the queue, the oldest at the beginning. Those that are added
-    /// meanwhile stay.
-    ///
-    /// A task starts afresh, with its payload, its id, and its first attempt. A unique one takes its lock again. If another
-    /// task holds the lock, it stays a dead letter, and the result names it. A delayed task that could not be moved to the
-    /// queue is due at once.
-    ///
-    /// A coalescing task also stays if a newer one with its key has succeeded since, unless the filter selects it by an id.
-    ///
-    /// Each task is moved in one step. On a cluster it is added first and then deleted, so that it can run twice if this
-    /// process dies in between. Other clients skip that dead letter meanwhile, for at most six call limits.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`stats`](Self::stats), except that some may have been requeued already. Call it again for the rest.
-    pub fn requeue(&self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
-        self.with_session(|session| session.dead_letters().requeue(filter))
-    }
-
-    /// Deletes the dead letters that the filter selects, and returns how many.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`stats`](Self::stats), except that some may have been deleted already. Call it again for the rest.
-    pub fn delete_dead_letters(&self, filter: &DeadLetterFilter) -> Result<u64, Error> {
-        self.with_session(|session| session.dead_letters().delete(filter))
     }
 }

@@ -24,24 +24,52 @@ use crate::runner::threads::StopSignal;
 /// How many queues a client remembers.
 const MAX_REMEMBERED: usize = 1000;
 
-/// Dispatches tasks to a group's queue, and reads the queue's state. It runs no tasks.
+/// Dispatches, cancels and inspects a group's tasks from any process. It runs none itself.
 ///
-/// Clones share their connections: one for each call in progress, up to [a limit](ClientBuilder::max_connections).
-/// No call takes longer than the [call limit](ClientBuilder::call_limit).
+/// Create one with [`builder`](Self::builder), or use a [runner's](crate::runner::TaskRunner::client). Clone it for your
+/// threads. In a unit test, pass a [`TestClient`](super::TestClient) wherever a `&Client` is expected, as many examples here do.
 ///
 /// # Examples
 ///
+/// ```sh
+/// cargo add --path ../taskrunner --features runner
+/// ```
+///
 /// ```no_run
 /// use std::time::Duration;
-/// use taskrunner::runner::{Client, Task};
+/// use taskrunner::runner::{Cancellation, Client, Task};
 ///
-/// let hello = Task::<String>::new("hello");
-/// let client = Client::builder("redis://127.0.0.1/", "example").connect()?;
-/// hello.dispatch(&client, "world")?;
-/// let later = hello.dispatch_after(&client, "later", Duration::from_secs(5))?;
-/// assert!(client.cancel_delayed(&later)?);
+/// // The runners of the group "shop" have a handler for this task.
+/// let mail = Task::<String>::new("mail");
+/// let client = Client::builder("redis://127.0.0.1/", "shop").connect()?;
+///
+/// mail.dispatch(&client, "ada@example.com")?;
+/// let reminder = mail.dispatch_after(&client, "grace@example.com", Duration::from_secs(3600))?;
+/// assert_eq!(client.cancel(reminder.id())?, Cancellation::Removed);
 /// # Ok::<(), taskrunner::runner::Error>(())
 /// ```
+///
+/// # Methods by purpose
+///
+/// | To | Use |
+/// |---|---|
+/// | connect, or choose a queue | [`builder`](Self::builder), [`for_queue`](Self::for_queue) |
+/// | dispatch a task | [`Task::dispatch`](crate::runner::Task::dispatch), or by name [`dispatch`](Self::dispatch), [`dispatch_after`](Self::dispatch_after), [`dispatch_many`](Self::dispatch_many), [`prepare`](Self::prepare) |
+/// | cancel a task | [`cancel`](Self::cancel) |
+/// | manage schedules | [`set_schedule`](Self::set_schedule), [`remove_schedule`](Self::remove_schedule), [`schedules`](Self::schedules), [`pause_schedule`](Self::pause_schedule) |
+/// | retry without the backoff | [`failing`](Self::failing), [`retry_task`](Self::retry_task), [`retry_now`](Self::retry_now) |
+/// | run dead letters again | [`dead_letters`](Self::dead_letters), [`requeue`](Self::requeue) |
+/// | look into the queue | [`stats`](Self::stats), [`inspector`](Self::inspector) |
+/// | run a task after many others | [`batch`](Self::batch), [`wait_for_batch`](Self::wait_for_batch) |
+/// | dispatch with a database commit | [`relay`](Self::relay) |
+///
+/// # Connections and timeouts
+///
+/// Clones share their connections: one for each call in progress, up to [a limit](ClientBuilder::max_connections).
+///
+/// Each Redis call ends within the [call limit](ClientBuilder::call_limit), by default 2 s. A method can make several calls, and so
+/// take longer, as when it dispatches in bulk, searches for a task or reads a long list.
+#[doc(alias = "producer")]
 #[derive(Clone)]
 pub struct Client(Arc<ClientState>, Arc<Destination>, QueueChoice);
 
@@ -105,7 +133,8 @@ impl ClientBuilder {
         self
     }
 
-    /// How long a call waits for the server, including the time to connect. From 10 ms to an hour.
+    /// How long one Redis call waits for the server, including the time to connect. From 10 ms to an hour. A method of the
+    /// client can make several calls.
     ///
     /// Defaults to 2 s.
     pub fn call_limit(mut self, limit: Duration) -> Self {
@@ -174,8 +203,16 @@ impl ClientBuilder {
     }
 }
 
+/// # Connecting
 impl Client {
-    /// Configures a client of this group's queue, on the server with this URL or in this store.
+    /// Configures a client of this group's queue. `store` is a Redis URL or a [`RedisStore`].
+    ///
+    /// Finish with [`connect`](ClientBuilder::connect).
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
+    #[doc(alias = "new", alias = "open")]
     pub fn builder<S>(store: S, group: impl Into<String>) -> ClientBuilder
     where
         S: TryInto<RedisStore>,
@@ -199,6 +236,17 @@ impl Client {
     /// # Errors
     ///
     /// [`Permanent`](ErrorKind::Permanent) for an invalid name.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Cancellation, Task, TestClient};
+    ///
+    /// let client = TestClient::new();
+    /// let id = Task::<String>::new("mail").queue("urgent").dispatch(&client, "ada")?;
+    /// assert_eq!(client.for_queue("urgent")?.cancel(&id)?, Cancellation::Removed);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn for_queue(&self, name: &str) -> Result<Self, Error> {
         let others = || locked(&self.0.others);
         if let Some(destination) = others().get(name) {

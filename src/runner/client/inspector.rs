@@ -36,14 +36,6 @@ pub struct Inspector {
     pub(super) client: Client,
 }
 
-impl Client {
-    /// An inspector for this client's group. The two share their connections.
-    #[must_use]
-    pub fn inspector(&self) -> Inspector {
-        Inspector { client: self.clone() }
-    }
-}
-
 impl Inspector {
     /// Whether the server has any trace of the group: a queue, a task, an instance or a leader. Use it to tell an idle
     /// group from a misspelt name.

@@ -4,6 +4,9 @@ use super::handle::Client;
 use crate::runner::error::Error;
 use crate::runner::store::{LegacyQueue, Migrated, is_denied};
 
+/// # Migrating from format 1
+///
+/// Only a group that has used the stream `default:queue` needs these.
 impl Client {
     /// Reports what this group has left in `default:queue`, the default stream of format 1.
     ///

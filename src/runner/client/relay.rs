@@ -5,7 +5,7 @@ use std::error::Error as StdError;
 use std::hash::BuildHasher;
 use std::time::Duration;
 
-use super::dispatch::StoredDispatch;
+use super::dispatch::{Dispatched, StoredDispatch};
 use super::handle::Client;
 use crate::base::text::counted;
 use crate::base::{Instant, log};
@@ -23,10 +23,10 @@ const WARN_EVERY: Duration = Duration::from_secs(60);
 /// The longest pause before a row that was too large is sent again.
 const LONGEST_ROW_PAUSE: Duration = Duration::from_secs(60);
 
+/// # Dispatching with a database commit
 impl Client {
     /// Sends the tasks that your transactions have stored with [`to_text`](super::Dispatch::to_text), until the term ends.
-    /// Call it in an elector's [`lead`](crate::election::Builder::lead); see
-    /// [Enqueuing with a commit](crate::guide::dispatching#enqueuing-with-a-commit).
+    /// Call it in an elector's [`lead`](crate::election::Builder::lead).
     ///
     /// `select` gets a number, and returns at most that many committed rows, oldest first, each as an id of yours and its
     /// text. `delete` gets the ids of the rows that were sent. An empty table is read ten times a second.
@@ -48,6 +48,11 @@ impl Client {
     ///
     /// The error of `select` or `delete`, or that more than 10,000 rows cannot be sent. The elector then reports it and
     /// steps down.
+    ///
+    /// # Examples
+    ///
+    /// See [Enqueuing with a commit](crate::guide::dispatching#enqueuing-with-a-commit).
+    #[doc(alias = "outbox")]
     pub fn relay<Id, E, F>(
         &self,
         leadership: &Leadership,
@@ -92,6 +97,34 @@ impl Client {
             }
         }
         Ok(())
+    }
+
+    /// Dispatches the task in a text from [`Dispatch::to_text`](super::Dispatch::to_text), unless that was done before. The
+    /// text has all of the task's options, so this client need not declare it.
+    ///
+    /// To skip the wait for the relay, also call this after the commit, and ignore its error. Tasks can then overtake
+    /// each other, so avoid that for coalescing or ordered tasks. In a test, call it on a `TestClient` instead of
+    /// running a relay.
+    ///
+    /// # Errors
+    ///
+    /// [`Payload`](ErrorKind::Payload) if the text is not such a text, or is for another group. Otherwise those of
+    /// [`Dispatch::send`](super::Dispatch::send).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Task, TestClient};
+    ///
+    /// let (confirm, client) = (Task::<u64>::new("confirm"), TestClient::new());
+    /// let text = confirm.prepare(&client).to_text(&17)?; // Store this in your transaction.
+    /// client.send_text(&text)?;
+    /// client.send_text(&text)?; // A repeat adds nothing.
+    /// assert_eq!(client.dispatched(&confirm), [17]);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    pub fn send_text(&self, text: &str) -> Result<Dispatched, Error> {
+        StoredDispatch::read(text, self)?.send(self)
     }
 
     fn send_rows<Id>(

@@ -14,10 +14,13 @@ use crate::runner::model::{AnyTask, DeclaredSchedule, ScheduleInfo, ScheduleReco
 use crate::runner::store::{SchedulePresence, is_denied};
 use crate::schedule::Schedule;
 
+/// # Schedules
 impl Client {
-    /// Stores a schedule under its [name](Schedule::name), until [`remove_schedule`](Self::remove_schedule). It runs like one
-    /// from [`Builder::periodic`](crate::runner::Builder::periodic), but no instance has to declare it. The
-    /// [guide](crate::guide::periodic#stored-schedules) has an example.
+    /// Adds a schedule while the program runs, such as one for each customer. For a fixed one, use
+    /// [`Builder::periodic`](crate::runner::Builder::periodic) instead.
+    ///
+    /// It is stored under its [name](Schedule::name) until [`remove_schedule`](Self::remove_schedule), and no instance has to declare
+    /// it. Only Redis holds it, so consider [syncing it from your database](crate::guide::periodic#syncing-them-from-your-database).
     ///
     /// It replaces the group's stored schedule of that name. Setting the same one again changes nothing, so repeat the call
     /// after an error.
@@ -35,6 +38,23 @@ impl Client {
     /// [`Permanent`](ErrorKind::Permanent) if the schedule is invalid, its name has more than 512 bytes, its message has more than
     /// 64 KiB, or a runner declares its name. Otherwise those of [`dispatch`](Self::dispatch). Once a move has taken the schedule
     /// out of its old queue, a transient failure has the kind [`Unknown`](ErrorKind::Unknown).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Schedule, Task, TestClient};
+    ///
+    /// let (report, client) = (Task::<String>::new("report"), TestClient::new());
+    /// // Without a name of its own, each customer's schedule would replace the last.
+    /// let morning = Schedule::cron("0 8 * * *", "Europe/London").name("report:acme");
+    /// client.set_schedule(&report, "acme", morning)?;
+    /// assert!(client.schedule("report:acme")?.is_some_and(|schedule| schedule.task == "report"));
+    ///
+    /// assert!(client.remove_schedule("report:acme")?);
+    /// assert!(client.schedule("report:acme")?.is_none());
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "cron", alias = "recurring")]
     pub fn set_schedule(
         &self,
         task: impl Into<AnyTask>,
@@ -63,6 +83,10 @@ impl Client {
     ///
     /// Those of [`cancel_delayed`](Self::cancel_delayed); [`Permanent`](ErrorKind::Permanent) if the schedule is not stored,
     /// but declared by a runner. A transient failure halfway has the kind [`Unknown`](ErrorKind::Unknown); repeat the call.
+    ///
+    /// # Examples
+    ///
+    /// See [`set_schedule`](Self::set_schedule).
     pub fn remove_schedule(&self, name: &str) -> Result<bool, Error> {
         self.backend().remove_schedule(name)
     }
@@ -72,6 +96,10 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats).
+    ///
+    /// # Examples
+    ///
+    /// See [`set_schedule`](Self::set_schedule).
     pub fn schedule(&self, name: &str) -> Result<Option<ScheduleInfo>, Error> {
         self.backend().schedule(name)
     }
@@ -83,6 +111,18 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats).
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use taskrunner::runner::Client;
+    ///
+    /// let client = Client::builder("redis://127.0.0.1/", "shop").connect()?;
+    /// for schedule in client.schedules()? {
+    ///     println!("{} ({}) is next due at {:?}", schedule.name, schedule.timing, schedule.next);
+    /// }
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn schedules(&self) -> Result<Vec<ScheduleInfo>, Error> {
         let all = self.with_session(|session| session.schedules().list("", usize::MAX))?;
         Ok(all.into_iter().map(ScheduleInfo::from).collect())
@@ -94,6 +134,21 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`stats`](Self::stats).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Schedule, TestClient};
+    ///
+    /// let client = TestClient::new();
+    /// for name in ["acme", "globex", "initech"] {
+    ///     client.set_schedule("report", name, Schedule::cron("@daily", "UTC").name(name))?;
+    /// }
+    /// let first = client.schedules_after("", 2)?;
+    /// let second = client.schedules_after(&first[1].name, 2)?;
+    /// assert_eq!(second[0].name, "initech");
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn schedules_after(&self, after: &str, limit: usize) -> Result<Vec<ScheduleInfo>, Error> {
         self.backend().schedules_after(after, limit)
     }
@@ -105,6 +160,11 @@ impl Client {
     ///
     /// Those of [`dispatch`](Self::dispatch); [`UnknownTask`](ErrorKind::UnknownTask) if there is no schedule with this name.
     /// A new one is there a moment after its instance was started.
+    ///
+    /// # Examples
+    ///
+    /// See [`pause_schedule`](Self::pause_schedule).
+    #[doc(alias = "trigger")]
     pub fn run_schedule(&self, name: &str) -> Result<String, Error> {
         let schedules = self.with_session(|session| session.schedules().scan())?;
         let declared = schedules.iter().find(|schedule| schedule.name == name);
@@ -122,6 +182,19 @@ impl Client {
     ///
     /// Those of [`cancel_delayed`](Self::cancel_delayed); [`UnknownTask`](ErrorKind::UnknownTask) if there is no schedule with
     /// this name.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use taskrunner::runner::Client;
+    ///
+    /// let client = Client::builder("redis://127.0.0.1/", "shop").connect()?;
+    /// client.pause_schedule("nightly")?;
+    /// // After the maintenance:
+    /// client.resume_schedule("nightly")?;
+    /// client.run_schedule("nightly")?; // Makes up for the run that the pause has skipped.
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn pause_schedule(&self, name: &str) -> Result<(), Error> {
         self.set_paused(name, true)
     }
@@ -131,6 +204,10 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`pause_schedule`](Self::pause_schedule).
+    ///
+    /// # Examples
+    ///
+    /// See [`pause_schedule`](Self::pause_schedule).
     pub fn resume_schedule(&self, name: &str) -> Result<(), Error> {
         self.set_paused(name, false)
     }

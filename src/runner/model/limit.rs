@@ -26,11 +26,17 @@ const FAST_RATE_INTERVAL: Duration = Duration::from_millis(10);
 /// A longer key is stored as its beginning and a hash.
 const MAX_KEY_CHARS: usize = 100;
 
+/// # Rate and concurrency limits
 impl<P> Task<P> {
     /// Runs at most `count` of these tasks at once, across all instances. With 1 and no limit per key, they run in dispatch
     /// order, retries included. See [Rate and concurrency limits](crate::guide::rate_limits).
     ///
     /// Defaults to no limit.
+    ///
+    /// # Examples
+    ///
+    /// See [`rate_limit`](Self::rate_limit).
+    #[doc(alias = "semaphore")]
     #[must_use]
     pub fn concurrency(self, count: u32) -> Self {
         self.with_limit(Limit { count, period: None, burst: None, key: None })
@@ -53,6 +59,7 @@ impl<P> Task<P> {
     ///
     /// let sync = Task::new("sync").concurrency_by(1, |account: &u64| account.to_string());
     /// ```
+    #[doc(alias = "fifo", alias = "ordered")]
     #[must_use]
     pub fn concurrency_by(self, count: u32, key: impl Fn(&P) -> String + Send + Sync + 'static) -> Self
     where
@@ -69,6 +76,21 @@ impl<P> Task<P> {
     /// those tasks until such a call fails.
     ///
     /// Defaults to no limit.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::Task;
+    ///
+    /// // A vendor allows 1,000 calls an hour, and four at a time.
+    /// let hour = Duration::from_secs(3600);
+    /// let geocode = Task::<String>::new("geocode").rate_limit(950, hour).burst(50).concurrency(4);
+    ///
+    /// // Each customer gets at most ten webhooks an hour, evenly spaced.
+    /// let webhook = Task::new("webhook").rate_limit_by(10, hour, |customer: &u64| customer.to_string());
+    /// ```
+    #[doc(alias = "throttle")]
     #[must_use]
     pub fn rate_limit(self, count: u32, period: Duration) -> Self {
         self.with_limit(Limit { count, period: Some(period), burst: None, key: None })
@@ -76,6 +98,10 @@ impl<P> Task<P> {
 
     /// Like [`rate_limit`](Self::rate_limit), but counted for each key. Producers and workers both call `key`, so it must
     /// depend only on the payload.
+    ///
+    /// # Examples
+    ///
+    /// See [`rate_limit`](Self::rate_limit).
     #[must_use]
     pub fn rate_limit_by(
         self,
@@ -93,6 +119,10 @@ impl<P> Task<P> {
     ///
     /// Defaults to what the rate allows in 100 ms, rounded up: 1 for up to 10 a second, and 10 for 100 a second.
     /// The default is never more than the count of one period.
+    ///
+    /// # Examples
+    ///
+    /// See [`rate_limit`](Self::rate_limit).
     #[must_use]
     pub fn burst(mut self, burst: u32) -> Self {
         let limits = self.limits_mut();

@@ -30,35 +30,62 @@ const LONGEST_RESULT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const SHORTEST_TIMEOUT: Duration = Duration::from_millis(10);
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-/// The name of a task, its options, and the type of its payload. Instances that run it and programs that dispatch it
-/// need the same ones, so put it where both can use it.
+/// A kind of task: its name, the type of its payload, and options such as retries.
 ///
-/// Where a task is asked for, its name is enough if it has the default options.
+/// The programs that dispatch it and the instances that run it need the same definition, so put it where both can use it.
+/// Where a method asks for a task, its name is enough if it has the default options.
 ///
 /// # Examples
 ///
-/// ```no_run
+/// The payload can be any type that serde can write as JSON. This one needs:
+///
+/// ```sh
+/// cargo add --path ../taskrunner --features runner
+/// cargo add serde --features derive
+/// ```
+///
+/// ```
 /// use std::time::Duration;
 /// use serde::{Deserialize, Serialize};
-/// use taskrunner::runner::{Client, Context, Task, TaskRunner};
+/// use taskrunner::runner::{Context, Task, TaskResult, TaskRunner};
 ///
 /// #[derive(Serialize, Deserialize)]
 /// struct Mail {
 ///     to: String,
 /// }
 ///
-/// fn send(_: &Context, mail: Mail) -> std::io::Result<()> {
+/// fn mail() -> Task<Mail> {
+///     Task::new("mail").retries(5).timeout(Duration::from_secs(60))
+/// }
+///
+/// fn send(_: &Context, mail: Mail) -> TaskResult {
 ///     println!("to {}", mail.to);
 ///     Ok(())
 /// }
 ///
-/// let mail = Task::<Mail>::new("mail").retries(5);
-/// let runner = TaskRunner::builder("redis://127.0.0.1/", "example").task(&mail, send).start()?;
-/// let client = Client::builder("redis://127.0.0.1/", "example").connect()?;
+/// // With a server, call `start()` instead, and dispatch with `runner.client()` or any other `Client`.
+/// let client = TaskRunner::builder("redis://unused", "shop").task(mail(), send).for_test()?;
 /// // Another type than `Mail` would not compile.
-/// mail.dispatch(&client, &Mail { to: "ada".into() })?;
+/// mail().dispatch(&client, &Mail { to: "ada".into() })?;
+/// assert_eq!(client.run_all()?, 1);
 /// # Ok::<(), taskrunner::runner::Error>(())
 /// ```
+///
+/// [`TaskRunner`](crate::runner::TaskRunner#examples) has a whole program.
+///
+/// # Methods by purpose
+///
+/// | To | Use |
+/// |---|---|
+/// | define a task | [`new`](Self::new), [`retries`](Self::retries), [`backoff`](Self::backoff), [`timeout`](Self::timeout), [`queue`](Self::queue) |
+/// | dispatch it | [`dispatch`](Self::dispatch), [`dispatch_after`](Self::dispatch_after), [`dispatch_at`](Self::dispatch_at), [`dispatch_many`](Self::dispatch_many), [`prepare`](Self::prepare) |
+/// | cancel it | [`cancel`](Self::cancel) |
+/// | avoid repeated work | [`unique`](Self::unique), [`unique_by`](Self::unique_by), [`coalesce_by`](Self::coalesce_by), [`debounce`](Self::debounce) |
+/// | limit how many run | [`concurrency`](Self::concurrency), [`concurrency_by`](Self::concurrency_by), [`rate_limit`](Self::rate_limit), [`rate_limit_by`](Self::rate_limit_by) |
+/// | get a value back | [`returning`](Self::returning) |
+///
+/// To run it on a schedule, pass it to [`Builder::periodic`](crate::runner::Builder::periodic).
+#[doc(alias = "job")]
 pub struct Task<P> {
     inner: AnyTask,
     payload: PhantomData<fn(P)>,
@@ -96,14 +123,45 @@ struct Unique {
 /// Makes a key of a payload.
 pub(super) type KeyFunction = dyn Fn(&RawValue) -> Result<String, serde_json::Error> + Send + Sync;
 
+/// # Defining a task
 impl<P> Task<P> {
-    /// A task with this name and the defaults.
+    /// A task with this name and the default options: ten [retries](Self::retries) and no [timeout](Self::timeout).
+    ///
+    /// For a task without a payload, use `Task<()>` and dispatch `&()`.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn new(name: impl Into<String>) -> Self {
         Self { inner: name.into().into(), payload: PhantomData }
     }
 
-    /// How often a failed task is tried again. [`backoff`](Self::backoff) says when.
+    /// How often a task is tried again after an error or a panic. [`backoff`](Self::backoff) says when.
+    ///
+    /// If the last retry fails too, the task becomes a [dead letter](crate::runner::Client::dead_letters). A handler can skip the
+    /// retries with [`Retry::never`](super::Retry::never).
+    ///
+    /// Defaults to 10.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Context, Task, TestClient};
+    ///
+    /// let mail = Task::<String>::new("mail").retries(2);
+    /// let send = |context: &Context, _to| if context.attempt() < 3 { Err("busy") } else { Ok(()) };
+    ///
+    /// // Each `run` makes one attempt, without waiting for the backoff.
+    /// let client = TestClient::new();
+    /// mail.dispatch(&client, "ada")?;
+    /// assert!(client.run(&mail, send).is_err());
+    /// assert!(client.run(&mail, send).is_err());
+    /// assert_eq!(client.run(&mail, send)?, 1);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    ///
+    /// # Crashes
     ///
     /// A process that is killed uses up no retry. So that a task cannot crash processes forever, it is given up after
     /// `retries` plus [`failed_task_tries`](crate::runner::Builder::failed_task_tries) attempts, counting the latter as at
@@ -120,8 +178,7 @@ impl<P> Task<P> {
     /// A suspect that has run beside another gets extra attempts until four crashes in a row have pointed to it, or
     /// three from its last attempt on. Each extra attempt doubles its gap, which singles out a task that takes long to
     /// crash. Healthy suspects then wait longer, too: after six extra attempts, up to 384 s for each one ahead.
-    ///
-    /// Defaults to 10.
+    #[doc(alias = "max_retries", alias = "attempts")]
     #[must_use]
     pub fn retries(mut self, retries: u32) -> Self {
         self.inner.retries = retries;
@@ -146,6 +203,7 @@ impl<P> Task<P> {
     /// let every_minute = Task::<String>::new("mail").retries(5).backoff(|_| Duration::from_secs(60));
     /// let slower_each_time = Task::<()>::new("sync").backoff(|attempt| Duration::from_secs(10) * attempt);
     /// ```
+    #[doc(alias = "retry_delay")]
     #[must_use]
     pub fn backoff(mut self, backoff: impl Fn(u32) -> Duration + Send + Sync + 'static) -> Self {
         if self.inner.backoff.is_some() {
@@ -168,6 +226,23 @@ impl<P> Task<P> {
     /// [`workers`](crate::runner::Builder::workers).
     ///
     /// Defaults to no timeout.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Context, Task, TestClient};
+    ///
+    /// let export = Task::<()>::new("export").timeout(Duration::from_millis(10));
+    /// let client = TestClient::new();
+    /// export.dispatch(&client, &())?;
+    ///
+    /// // The sleep returns an error after 10 ms, which fails the attempt.
+    /// let slow = |context: &Context, ()| context.sleep(Duration::from_secs(3600));
+    /// assert!(client.run(&export, slow).is_err());
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "deadline", alias = "time_limit")]
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.inner.timeout = Some(timeout);
@@ -178,14 +253,20 @@ impl<P> Task<P> {
     /// [serve](crate::runner::Builder::add_queue) it.
     ///
     /// Defaults to the main queue of the client or runner that dispatches it.
+    ///
+    /// # Examples
+    ///
+    /// See [`Builder::add_queue`](crate::runner::Builder::add_queue).
     #[must_use]
     pub fn queue(mut self, name: impl Into<String>) -> Self {
         self.inner.queue = Some(name.into().into());
         self
     }
 
-    /// How often a running task gets a heartbeat, which keeps other instances from taking it over. Whatever you set, it
-    /// is at least 10 ms, and at most 4 s and a third of the queue's reclaim delay.
+    /// How often a running task gets a heartbeat. It does not limit the task's time: for that, use [`timeout`](Self::timeout).
+    ///
+    /// The heartbeat keeps other instances from taking the task over, and few programs need to change it. Whatever you set, the
+    /// interval is at least 10 ms, and at most 4 s and a third of the queue's [reclaim delay](crate::runner::Queue::reclaim_delay).
     ///
     /// Defaults to the longest time, as does zero.
     #[must_use]
@@ -193,14 +274,26 @@ impl<P> Task<P> {
         self.inner.reservation_timeout = timeout;
         self
     }
+}
 
-    /// Refuses to dispatch this task while another one of its name has not ended, for at most this long. From 1 s to a
-    /// year, in whole milliseconds. If the task fails, the time begins again with its next attempt.
+/// # Unique tasks
+impl<P> Task<P> {
+    /// Refuses to dispatch this task while another one of its name has not ended. If a second dispatch can mean new work, use
+    /// [`coalesce_by`](Self::coalesce_by) instead.
+    ///
+    /// The refusal is a [`Duplicate`](ErrorKind::Duplicate) error. The lock lasts at most this long: from 1 s to a year, in whole
+    /// milliseconds. If the task fails, the time begins again with its next attempt. To refuse a repeat even after the first
+    /// task has ended, use an [idempotency key](crate::runner::Dispatch::idempotency_key).
     ///
     /// If a failed task's lock has expired, the task takes it again, unless the key is now in use or the server is a
     /// cluster.
     ///
     /// Defaults to not unique.
+    ///
+    /// # Examples
+    ///
+    /// See [`unique_by`](Self::unique_by).
+    #[doc(alias = "deduplicate", alias = "singleton")]
     #[must_use]
     pub fn unique(mut self, lasts: Duration) -> Self {
         if self.inner.has_key_closure() {
@@ -217,6 +310,20 @@ impl<P> Task<P> {
     ///
     /// For a delayed task, the leader calls the closure and waits 5 s for it. While a call takes longer, delayed tasks
     /// that need such a key are not moved to the queue.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{ErrorKind, Task, TestClient};
+    ///
+    /// let report = Task::<String>::new("report").unique_by(Duration::from_secs(3600), String::clone);
+    /// let client = TestClient::new();
+    /// report.dispatch(&client, "acme")?;
+    /// report.dispatch(&client, "globex")?;
+    /// assert_eq!(report.dispatch(&client, "acme").unwrap_err().kind(), ErrorKind::Duplicate);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     #[must_use]
     pub fn unique_by(mut self, lasts: Duration, key: impl Fn(&P) -> String + Send + Sync + 'static) -> Self
     where

@@ -3,6 +3,7 @@
 use super::TaskRunner;
 use crate::runner::error::{Error, ErrorKind};
 
+/// # Health checks
 impl TaskRunner {
     /// Whether this process should keep running, for a liveness probe. It does not call Redis, and blocks for at most two
     /// seconds, usually for microseconds.
@@ -16,6 +17,25 @@ impl TaskRunner {
     ///   no timeout and has run for [too long](crate::runner::Builder::hung_after).
     /// - [`System`](ErrorKind::System) if one of the runner's own threads has panicked.
     /// - Either of them if the [elector is unhealthy](crate::election::Elector::health).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::TaskRunner;
+    ///
+    /// /// Returns the status and the body for your HTTP server to send.
+    /// fn respond(runner: &TaskRunner, path: &str) -> (u16, String) {
+    ///     match path {
+    ///         "/livez" => match runner.health() {
+    ///             Ok(()) => (200, "ok".to_owned()),
+    ///             Err(error) => (503, error.to_string()),
+    ///         },
+    ///         "/metrics" => (200, runner.metrics()),
+    ///         _ => (404, String::new()),
+    ///     }
+    /// }
+    /// ```
+    #[doc(alias = "liveness")]
     pub fn health(&self) -> Result<(), Error> {
         if let Some(error) = self.instance.health.thread_panic() {
             return Err(error.clone());

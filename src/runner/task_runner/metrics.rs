@@ -19,6 +19,7 @@ use crate::runner::worker::instance::Instance;
 /// How many queues that only other processes name get series. Any producer can add a queue.
 const MAX_OTHER_QUEUES: usize = 100;
 
+/// # Metrics
 impl TaskRunner {
     /// The metrics of this instance, its queues and its elector, in the Prometheus text format. The guide
     /// [lists them](crate::guide::monitoring#task-queues), and [`join_metrics`](crate::election::join_metrics) combines pages.
@@ -26,6 +27,11 @@ impl TaskRunner {
     /// Each call reads the queues from Redis, for at most two [call limits](crate::runner::Builder::call_limit) in total.
     /// If a queue cannot be read, its `taskrunner_queue_up` is 0, its other gauges are left out, and the error goes to
     /// the log and [`on_error`](crate::runner::Builder::on_error).
+    ///
+    /// # Examples
+    ///
+    /// See [`health`](Self::health).
+    #[doc(alias = "prometheus")]
     #[must_use]
     pub fn metrics(&self) -> String {
         let scrape = Scrape {

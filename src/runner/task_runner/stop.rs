@@ -47,9 +47,12 @@ struct StopPeriods {
     grace: GracePeriod,
 }
 
+/// # Stopping
 impl TaskRunner {
-    /// Stops the task runner: it fetches no more tasks, gives up leadership, returns fetched tasks that have not begun
-    /// for other instances to run at once, waits up to `grace` for running tasks, and acknowledges them.
+    /// Stops the task runner, and waits up to `grace` for the tasks that are running. Call it on SIGTERM.
+    ///
+    /// It fetches no more tasks, gives up leadership, and returns fetched tasks that have not begun, for other instances to run
+    /// at once. Running tasks are acknowledged as they end. **It does not empty the queue**: waiting tasks stay in Redis.
     ///
     /// Tasks notice the stop by [`Context::is_cancelled`](crate::runner::Context::is_cancelled), at once or
     /// [after a while](crate::runner::Builder::interrupt_after). If one then returns an error, another instance runs it at once. One
@@ -72,6 +75,25 @@ impl TaskRunner {
     /// server, or in the release of the lease: then other instances take over later, and nothing is lost.
     ///
     /// [`System`](ErrorKind::System) in a forked child, where it does nothing: the tasks still belong to the parent.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use std::sync::mpsc;
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Context, TaskRunner};
+    ///
+    /// let (done, finished) = mpsc::channel();
+    /// let runner = TaskRunner::builder("redis://127.0.0.1/", "example")
+    ///     .task("double", move |_: &Context, number: u32| done.send(2 * number))
+    ///     .start()?;
+    /// runner.dispatch("double", &21)?;
+    /// // Without this wait, the runner could stop before the task has begun.
+    /// assert_eq!(finished.recv_timeout(Duration::from_secs(10))?, 42);
+    /// runner.stop(Duration::from_secs(30))?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "shutdown", alias = "close")]
     pub fn stop(&self, grace: Duration) -> Result<(), Error> {
         let end = Instant::now() + grace;
         let undisturbed = self.instance.settings.interrupt_after.min(grace - TIME_TO_RETURN.min(grace / 2));

@@ -25,6 +25,7 @@ use crate::runner::store::DueTime;
 ///
 /// let (mail, client) = (Task::<String>::new("mail"), TestClient::new());
 /// let sent = mail.prepare(&client).queue("urgent").delay(Duration::from_secs(60)).header("tenant", "7").send("ada")?;
+/// assert_eq!(client.dispatched_to("urgent", &mail), ["ada"]);
 /// client.for_queue(sent.queue())?.cancel(sent.id())?;
 /// # Ok::<(), taskrunner::runner::Error>(())
 /// ```
@@ -35,20 +36,6 @@ pub struct Dispatch<'a, T> {
     pub(in crate::runner::client) options: SendOptions,
     pub(in crate::runner::client) due: Option<DueTime>,
     kind: PhantomData<fn() -> T>,
-}
-
-impl<P> Task<P> {
-    /// Begins a dispatch with options. The client need not declare the task.
-    pub fn prepare<'a>(&self, client: &'a Client) -> Dispatch<'a, Self> {
-        Dispatch::new(client, Ok(self.as_ref().clone()))
-    }
-}
-
-impl Client {
-    /// Begins a dispatch with options, of a task that was [declared](crate::runner::ClientBuilder::task).
-    pub fn prepare(&self, task: &str) -> Dispatch<'_, AnyTask> {
-        Dispatch::new(self, self.task(task))
-    }
 }
 
 impl<'a, T> Dispatch<'a, T> {
@@ -137,7 +124,7 @@ impl<'a, T> Dispatch<'a, T> {
         self
     }
 
-    fn new(client: &'a Client, task: Result<AnyTask, Error>) -> Self {
+    pub(super) fn new(client: &'a Client, task: Result<AnyTask, Error>) -> Self {
         Self { client, task, options: SendOptions::default(), due: None, kind: PhantomData }
     }
 

@@ -108,23 +108,6 @@ impl<T> Dispatch<'_, T> {
     }
 }
 
-impl Client {
-    /// Dispatches the task in a text from [`Dispatch::to_text`], unless that was done before. The text has all of the
-    /// task's options, so this client need not declare it.
-    ///
-    /// To skip the wait for the relay, also call this after the commit, and ignore its error. Tasks can then overtake
-    /// each other, so avoid that for coalescing or ordered tasks. In a test, call it on a `TestClient` instead of
-    /// running a relay.
-    ///
-    /// # Errors
-    ///
-    /// [`Payload`](ErrorKind::Payload) if the text is not such a text, or is for another group. Otherwise those of
-    /// [`Dispatch::send`].
-    pub fn send_text(&self, text: &str) -> Result<Dispatched, Error> {
-        StoredDispatch::read(text, self)?.send(self)
-    }
-}
-
 impl<'a> StoredDispatch<'a> {
     pub(in crate::runner::client) fn read(text: &'a str, client: &Client) -> Result<Self, Error> {
         parse(text, client.group())

@@ -295,14 +295,39 @@ impl<P> Dispatch<'_, Task<P>> {
     }
 }
 
+/// # Batches
 impl Client {
-    /// Opens a [`Batch`] with this final task, which learns how the members have ended from
+    /// Opens a [`Batch`], whose final task runs once all its members have ended. Just to dispatch many tasks quickly, use
+    /// [`dispatch_many`](Self::dispatch_many) instead.
+    ///
+    /// The final task learns how the members have ended from
     /// [`Context::finished_batch`](crate::runner::Context::finished_batch). For headers, see [`Dispatch::batch`].
     ///
     /// # Errors
     ///
     /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the final task is unique. It is safe to try
     /// again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Context, Task, TaskResult, TestClient};
+    ///
+    /// let (resize, zip) = (Task::<u32>::new("resize"), Task::<String>::new("zip"));
+    /// let client = TestClient::new();
+    /// let mut batch = client.batch(&zip, "summer")?;
+    /// batch.add_many(&resize, 1..=3)?;
+    /// batch.seal()?;
+    /// assert!(client.batch_info(batch.id())?.is_some_and(|info| !info.is_finished));
+    ///
+    /// client.run(&resize, |_: &Context, _photo| TaskResult::Ok(()))?;
+    /// let finished = client.wait_for_batch(batch.id(), Duration::from_secs(10))?;
+    /// assert_eq!(finished.map(|info| info.succeeded), Some(3));
+    /// client.assert_dispatched(&zip, "summer");
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "chord", alias = "fan_out")]
     pub fn batch<P, B>(&self, final_task: impl Into<Task<P>>, payload: &B) -> Result<Batch, Error>
     where
         P: Borrow<B>,
@@ -321,6 +346,10 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`batch_info`](Self::batch_info). It is safe to repeat.
+    ///
+    /// # Examples
+    ///
+    /// See [`unfinished_batches`](Self::unfinished_batches).
     pub fn cancel_batch(&self, id: &str) -> Result<bool, Error> {
         Ok(self.change_batch(id, BatchChange::Cancel)? == Some(true))
     }
@@ -330,6 +359,10 @@ impl Client {
     /// # Errors
     ///
     /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent).
+    ///
+    /// # Examples
+    ///
+    /// See [`batch`](Self::batch).
     pub fn batch_info(&self, id: &str) -> Result<Option<BatchInfo>, Error> {
         let Some(client) = self.for_batch(id) else { return Ok(None) };
         client.backend().batch_info(id)
@@ -340,6 +373,20 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`batch_info`](Self::batch_info). It needs a server, and the command `ZSCAN`.
+    ///
+    /// # Examples
+    ///
+    /// ```no_run
+    /// use taskrunner::runner::Client;
+    ///
+    /// let client = Client::builder("redis://127.0.0.1/", "shop").connect()?;
+    /// for batch in client.unfinished_batches(100)? {
+    ///     if batch.dead > 0 {
+    ///         client.cancel_batch(&batch.id)?; // One member has failed, so spare the others their work.
+    ///     }
+    /// }
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn unfinished_batches(&self, limit: u32) -> Result<Vec<BatchInfo>, Error> {
         self.with_session(|session| session.batches().list_unfinished(limit as usize))
     }
@@ -350,6 +397,10 @@ impl Client {
     ///
     /// [`Lost`](ErrorKind::Lost) if there is no such batch, and those of [`batch_info`](Self::batch_info). An outage that
     /// ends before the timeout is waited out.
+    ///
+    /// # Examples
+    ///
+    /// See [`batch`](Self::batch).
     pub fn wait_for_batch(&self, id: &str, timeout: Duration) -> Result<Option<BatchInfo>, Error> {
         let missing = || Error::new(ErrorKind::Lost, format!("batch {id:?} has expired or never existed"));
         let client = self.for_batch(id).ok_or_else(missing)?;

@@ -23,7 +23,7 @@ const MAX_RESULT_BYTES: usize = 1 << 20;
 /// A [`Task`] that returns an `R`, from [`Task::returning`]. Register it with
 /// [`Builder::task_with_result`](crate::runner::Builder::task_with_result), and dispatch it like any other.
 ///
-/// See [Results](crate::guide::workflows#results) for an example.
+/// [`Task::returning`] has an example, and the guide has [more on results](crate::guide::workflows#results).
 ///
 /// Some cases need care:
 ///
@@ -38,11 +38,32 @@ pub struct TaskWithResult<P, R> {
     result: PhantomData<fn() -> R>,
 }
 
+/// # Results
 impl<P> Task<P> {
     /// Makes this a task that returns an `R`. Its result is kept for this long after it has ended: from 1 s to a year.
     /// Set the other options first.
     ///
     /// A task whose value cannot be written as 1 MiB of JSON is given up without a retry.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Completion, Context, Task, TaskRunner};
+    ///
+    /// let minute = Duration::from_secs(60);
+    /// let double = Task::<u32>::new("double").returning::<u32>(minute);
+    /// let client = TaskRunner::builder("redis://unused", "sums")
+    ///     .task_with_result(&double, |_: &Context, number| Ok::<_, String>(2 * number))
+    ///     .for_test()?;
+    ///
+    /// let id = double.dispatch(&client, &21)?;
+    /// client.run_all()?;
+    /// assert_eq!(double.wait(&client, &id, minute)?, Some(Completion::Succeeded(42)));
+    /// assert_eq!(client.result_json(&id)?, Some(Completion::Succeeded("42".to_owned())));
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
+    #[doc(alias = "result")]
     #[must_use]
     pub fn returning<R>(self, kept_for: Duration) -> TaskWithResult<P, R> {
         TaskWithResult { task: self.keeping_result(kept_for), result: PhantomData }
@@ -126,6 +147,7 @@ impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
     }
 }
 
+/// # Results
 impl Client {
     /// Reads the result of a task in this client's queue, with its value as JSON. For a typed value, or to wait for
     /// it, use [`TaskWithResult::wait`].
@@ -133,6 +155,10 @@ impl Client {
     /// # Errors
     ///
     /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent).
+    ///
+    /// # Examples
+    ///
+    /// See [`Task::returning`].
     pub fn result_json(&self, id: &str) -> Result<Option<Completion<String>>, Error> {
         self.backend().result(id)
     }

@@ -11,13 +11,30 @@ use crate::runner::model::task::{Task, key_function};
 /// Like the delay of a batch's member, it has to end before the batch expires.
 const LONGEST_DEBOUNCE: Duration = Duration::from_secs(28 * 24 * 60 * 60);
 
+/// # Coalescing
 impl<P> Task<P> {
-    /// Runs these tasks one at a time for each key, and keeps only the latest of those that wait. After any dispatch, a
-    /// run with that payload or a later one starts. See [Avoiding repeated work](crate::guide::unique#coalescing).
+    /// Runs these tasks one at a time for each key, and keeps only the latest of those that wait. If every one must run, use
+    /// [`concurrency_by`](Self::concurrency_by) instead.
+    ///
+    /// After any dispatch, a run with that payload or a later one starts. See
+    /// [Avoiding repeated work](crate::guide::unique#coalescing).
     ///
     /// A replaced task ends as cancelled, for its waiter and its batch. Producers and workers both call `key`, so it must
     /// depend only on the payload, and it must not be empty. The task cannot also be unique or have a
     /// [`concurrency_by`](Self::concurrency_by).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Task, TestClient};
+    ///
+    /// let sync = Task::new("sync").coalesce_by(|(account, _): &(u64, String)| account.to_string());
+    /// let client = TestClient::new();
+    /// sync.dispatch(&client, &(7, "old".to_owned()))?;
+    /// sync.dispatch(&client, &(7, "new".to_owned()))?;
+    /// assert_eq!(client.dispatched(&sync), [(7, "new".to_owned())]);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     ///
     /// # Replacing
     ///
@@ -63,19 +80,6 @@ impl<P> Task<P> {
     /// - the success came before the key had a letter, as when a delayed task dies after a later one has run;
     /// - a delayed or requeued task died before any worker could read its key;
     /// - on a cluster, an instance died while storing the letter.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use taskrunner::runner::{Task, TestClient};
-    ///
-    /// let sync = Task::new("sync").coalesce_by(|(account, _): &(u64, String)| account.to_string());
-    /// let client = TestClient::new();
-    /// sync.dispatch(&client, &(7, "old".to_owned()))?;
-    /// sync.dispatch(&client, &(7, "new".to_owned()))?;
-    /// assert_eq!(client.dispatched(&sync), [(7, "new".to_owned())]);
-    /// # Ok::<(), taskrunner::runner::Error>(())
-    /// ```
     #[must_use]
     pub fn coalesce_by(mut self, key: impl Fn(&P) -> String + Send + Sync + 'static) -> Self
     where
@@ -91,6 +95,23 @@ impl<P> Task<P> {
     /// The workers' values override those of producers, and a change applies to waiting tasks within a few seconds.
     ///
     /// Defaults to no delay.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Task, TestClient};
+    ///
+    /// // A page is indexed 5 s after its last change, or a minute after the first.
+    /// let index = Task::<String>::new("index")
+    ///     .coalesce_by(String::clone)
+    ///     .debounce(Duration::from_secs(5), Duration::from_secs(60));
+    /// let client = TestClient::new();
+    /// index.dispatch(&client, "/prices")?;
+    /// index.dispatch(&client, "/prices")?;
+    /// assert_eq!(client.dispatched(&index), ["/prices"]);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     #[must_use]
     pub fn debounce(mut self, quiet: Duration, at_most: Duration) -> Self {
         self.limits_mut().debounce = Some((quiet, at_most));
