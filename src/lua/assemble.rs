@@ -11,7 +11,7 @@
 //! one-line functions are dropped too, because `inline.rs` replaces their calls.
 //!
 //! A script's *fast path* is its code before its last group of unindented includes. Functions that it does not need are defined
-//! after it, so it must not declare a name that they use.
+//! after it. So no name may be declared twice at the top level, which `layout.rs` checks along with the indentation.
 //!
 //! A *part* is a function whose name starts with `open_`. Functions that only one part needs are defined when that is called.
 //! This also keeps a script below Lua's limit of 200 local names.
@@ -19,6 +19,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::inline::Inliner;
+use super::layout::LayoutCheck;
 use super::tokens::{is_string, tokens, without_comment};
 
 /// The text of each file, by its path with `/` as the separator.
@@ -110,8 +111,6 @@ impl Assembly<'_> {
                 self.append(&resolve(path, target))?;
             } else if line.contains("[[") || line.contains("[=") || line.ends_with('\\') {
                 return Err(format!("{path}:{number}: a string or comment must not span lines"));
-            } else if indented.starts_with('\t') {
-                return Err(format!("{path}:{number}: indent with spaces, which show where a function ends"));
             } else if !line.is_empty() && !line.starts_with("--") {
                 self.lines.push(Line { code: without_comment(indented), path, number });
                 follows_code = true;
@@ -122,10 +121,13 @@ impl Assembly<'_> {
     }
 
     fn text(&self) -> Result<String, String> {
+        let mut layout = LayoutCheck::default();
         let mut inliner = Inliner::default();
         let mut lines = Vec::new();
         for Line { code, path, number } in &self.lines {
-            lines.push(inliner.inline(code).map_err(|error| format!("{path}:{number}: {error}"))?);
+            let located = |error| format!("{path}:{number}: {error}");
+            lines.push(inliner.inline(code).map_err(located)?);
+            layout.check(code).map_err(located)?;
         }
         let lines: Vec<_> = lines.iter().map(String::as_str).collect();
         let (fast_path, rest) = lines.split_at(self.fast_path_end);

@@ -3,6 +3,7 @@
 mod assemble;
 mod constants;
 mod inline;
+mod layout;
 mod tokens;
 
 use std::error::Error;

@@ -4,6 +4,8 @@
 mod assemble;
 #[path = "../../src/lua/inline.rs"]
 mod inline;
+#[path = "../../src/lua/layout.rs"]
+mod layout;
 #[path = "../../src/lua/tokens.rs"]
 mod tokens;
 
@@ -74,6 +76,8 @@ fn sources_with_crlf_line_ends_give_the_same_scripts() {
 
 #[test]
 fn a_mistake_in_a_source_names_its_file() {
+    let not_laid_out =
+        "b.lua:2: a function's body must be indented, and its `end` must stand alone and unindented";
     for (text, expected) in [
         ("--#include \"a.lua\"", "a.lua includes b.lua includes a.lua, which makes a circle"),
         ("--#include \"../c.lua\"", "a.lua includes b.lua includes ../c.lua, which does not exist"),
@@ -81,6 +85,11 @@ fn a_mistake_in_a_source_names_its_file() {
         ("--[[ a long comment", "b.lua:1: a string or comment must not span lines"),
         ("x = 'a\\", "b.lua:1: a string or comment must not span lines"),
         ("do\n\tf()", "b.lua:2: indent with spaces, which show where a function ends"),
+        ("local function g (a) end", "b.lua:1: expected local function NAME("),
+        ("local function g() end; x = 2", "b.lua:1: no code may follow a function's `end` on its line"),
+        ("local function g()\nf()\nend", not_laid_out),
+        ("local function g()\n  f() end\n  x = 2", not_laid_out),
+        ("local x = 1\nlocal y, x = 2, 3", "b.lua:2: `x` is declared a second time"),
         ("-- Counts.\nlocal math", "b.lua:2: `math` must keep its meaning, so it may only be called"),
     ] {
         let sources = files(&[("a.lua", "--#include \"b.lua\""), ("b.lua", text)]);
