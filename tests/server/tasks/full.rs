@@ -187,6 +187,29 @@ fn every_kind_of_dead_letter_is_requeued_on_a_server_and_on_a_cluster() {
 }
 
 #[test]
+fn a_dead_letter_with_too_many_fields_keeps_its_result_until_there_is_room() -> TaskResult {
+    let server = Server::start();
+    let mut letter = vec!["XADD", "g:queue:dead", "*", "payload", r#"{"task_name":"t"}"#];
+    letter.extend(["field"; 10_000]);
+    letter.extend(["id", "1-1", "attempts", "1", "group", "g", "error", "why"]);
+    server.command(&letter);
+    server.command(&["HSET", "g:queue:records:g", "result:1-1", "dead why"]);
+    server.command(&["ZADD", "g:queue:expiries:g", "9999999999999", "result:1-1"]);
+    let client = super::client_at(&server.url());
+
+    set_limit(&server, "1");
+    assert!(
+        client.requeue(&DeadLetterFilter::all()).is_err_and(|error| format!("{error:#}").contains("OOM"))
+    );
+    assert_eq!(client.result_json("1-1")?, Some(Completion::Failed("why".to_owned())));
+
+    set_limit(&server, "0");
+    assert_eq!(client.requeue(&DeadLetterFilter::all())?.tasks, 1);
+    assert_eq!(client.result_json("1-1")?, None);
+    Ok(())
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_task_that_waits_for_memory_can_be_cancelled_and_a_stop_costs_it_no_attempt() -> TaskResult {
     let (server, task) = (Server::start(), Task::<()>::new("chain").returning::<u32>(HOUR));
