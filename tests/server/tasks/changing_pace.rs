@@ -1,7 +1,7 @@
 //! The predicted wait follows tasks that get slower or faster, but not a few unusual runs.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, unbounded};
 use harness::{CAP, Server, eventually, wait_until};
@@ -68,6 +68,12 @@ impl Group {
 
     fn set_average(&self, ms: u64, runs: u64) {
         self.server.command(&["HSET", HISTORY, "average", &format!("{} {runs}", ms * 1000)]);
+    }
+
+    /// After a hundred runs of 5 ms, two have taken a minute each, and ended at this time in Unix ms.
+    fn set_slow_round(&self, history: &str, at: u128) {
+        let rounds = format!("1181000,{at} 2 120000000,1 100 500000");
+        self.server.command(&["HSET", history, "average", "1181000 100", "rounds", &rounds]);
     }
 
     /// Adds a backlog that never moves, and checks that the stats and a measurement predict it from `Stats::average`.
@@ -169,19 +175,24 @@ fn a_slowdown_is_reported_while_both_queues_are_running_tasks() {
     group.dispatch(80, 600_000);
     wait_until(|| group.runner.activity().busy == 2);
 
-    // After a hundred runs of 5 ms, two have taken a minute each.
-    group.server.command(&[
-        "HSET",
-        HISTORY,
-        "average",
-        "1181000 100",
-        "rounds",
-        "1181000,2 2 120000000,1 100 500000",
-    ]);
+    group.set_slow_round(HISTORY, UNIX_EPOCH.elapsed().expect("after 1970").as_millis());
     group.server.command(&["HSET", "g:other:history:g", "average", "5000 100"]);
     group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "120000", "job_count", "2"]);
     let found = group.measure(2);
     assert!(found.predicted_wait.as_secs() >= 79 * 60 / 2, "{found:?}");
+}
+
+#[test]
+fn old_slow_runs_of_another_queue_hide_no_slowdown() {
+    let group = Group::start(true);
+    group.set_average(5, 100);
+    group.set_slow_round("g:other:history:g", 2);
+    group.dispatch(80, 600_000);
+    wait_until(|| group.runner.activity().busy == 2);
+
+    group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "120000", "job_count", "2"]);
+    let found = group.measure(2);
+    assert!(found.predicted_wait.as_secs() >= 78 * 60 / 2, "{found:?}");
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub(crate) struct Averages {
     pub(crate) usual: Duration,
     /// The same, unless the latest runs show a change of pace; see `queue_average.lua`. Predictions use this one.
     pub(crate) recent: Duration,
-    /// Of the latest round of runs alone. Without rounds, it is the usual one.
+    /// Of the latest round of runs alone. If there has been none lately, it is the usual one.
     pub(crate) latest: Duration,
 }
 

@@ -1,12 +1,15 @@
 -- Returns the queue's own average run time, the run time for predictions and that of its latest round, in µs, if its history
 -- has them.
 -- KEYS: history.
+--#include "../../../lua/time.lua"
 --#include "averages.lua"
 
 local history = KEYS[1]
 
 -- Where a few runs are slow, most are faster than the average. So only a large factor shows that tasks have become faster.
 local MIN_SPEEDUP = 10
+-- For how long a round counts as the latest, beyond the time that another like it would take.
+local LATEST_FOR_MS = 120000
 
 -- The average, or the round that is closest to it if all are slower, or all are much faster.
 local function recent_run_time(average, rounds)
@@ -22,7 +25,16 @@ local function recent_run_time(average, rounds)
   return average
 end
 
+-- The run time in this round, or the average if the round is missing or old.
+local function latest_run_time(average, round)
+  if not round then return average end
+  local run_time = round.micros / round.runs
+  if server_millis() - round.at > run_time / 1000 + LATEST_FOR_MS then return average end
+  return run_time
+end
+
 local average, rounds = parse_averages(redis.pcall('HMGET', history, 'average', 'rounds'))
 if not average then return nil end
-local latest = rounds[1] and rounds[1].micros / rounds[1].runs or average.micros
-return {average.micros, math.floor(recent_run_time(average.micros, rounds)), math.floor(latest)}
+local recent = recent_run_time(average.micros, rounds)
+local latest = latest_run_time(average.micros, rounds[1])
+return {average.micros, math.floor(recent), math.floor(latest)}
