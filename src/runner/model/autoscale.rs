@@ -225,7 +225,9 @@ impl<'a> InstanceLoad<'a> {
         let mut busy = self.busy();
         for demand in self.demands.iter().filter(could_grow) {
             if demand.waited() > 2.0 * pace.within {
-                busy = busy.max(current.saturating_mul(2).min(demand.queue.cap()).into());
+                // Its further workers are added below, and count against its cap too.
+                let within_cap = f64::from(demand.queue.cap()) - demand.further_workers(pace);
+                busy = busy.max(within_cap.min(2.0 * f64::from(current)));
             } else if demand.waited() > pace.within {
                 busy = busy.max(current.into());
             }
