@@ -83,9 +83,9 @@ pub struct Stats {
     /// - The time for the waiting tasks, together with those of other queues that go first by weight or priority. Another
     ///   queue counts if all of this one's instances serve it. [`Client::stats`](crate::runner::Client::stats) reads up to
     ///   16 other queues for that.
-    /// - If other queues occupy all its workers, half an average run of the quickest of them. On a cluster, an empty queue
-    ///   learns that only from the instances' next report. That is too high if many
-    ///   workers began their tasks at different times.
+    /// - If other queues occupy all its workers, half an average run of the quickest of them. That is too high if many
+    ///   workers began their tasks at different times. On a cluster, `Client::stats` counts it for an empty queue only while
+    ///   the instances report that no task has started for a second.
     /// - The age of the oldest waiting task. If the queue has never had a worker, this counts only once it exceeds a minute.
     /// - How long all its workers have been busy without starting a task from any queue. Instances report this every
     ///   2 to 4 s, or every 10 s on a cluster.
