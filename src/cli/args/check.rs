@@ -28,7 +28,8 @@ with the URL that your instances use. It does not affect the election.
 
 --tasks shows whether the task queue works on this server. It takes a few
 seconds, and at most 30. The Redis user needs a task runner's permissions.
-Without --group, risky server settings do not count as problems.
+Pass --group, --tasks or both. Without --group, risky server settings do not
+count as problems.
 
 Exit status:
   0  no problems found

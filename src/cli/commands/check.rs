@@ -98,7 +98,9 @@ fn trial_text(group: &str, found: &[Finding], layout: Layout) -> Vec<String> {
 fn lease_text(group: &str, problems: &[Finding], others: &[Finding], layout: Layout) -> Vec<String> {
     let count =
         if problems.is_empty() { "no problem".to_owned() } else { counted(problems.len(), "problem") };
-    let mut lines = vec![format!("found {count} for the lease of group {group}")];
+    let has_only_warnings = problems.is_empty() && others.iter().any(Finding::is_warning);
+    let but = if has_only_warnings { ", but see the warning below" } else { "" };
+    let mut lines = vec![format!("found {count} for the lease of group {group}{but}")];
     for finding in problems {
         lines.push(format!("  {:<11}  {}", finding.subject, finding.text));
         if let Some(advice) = &finding.advice {

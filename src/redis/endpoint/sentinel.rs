@@ -317,6 +317,12 @@ impl Sentinels {
         let votes = self.answers().choice.votes().clone();
         let candidates = votes.candidates();
         let mut text = Vec::from_iter(candidates.iter().map(describe)).join(", but ");
+        if let [best, next, ..] = &candidates[..] {
+            text += &match best.rank() > next.rank() {
+                true => format!("; {} ranks highest", best.server),
+                false => "; the first two rank the same, so each can have its own leader".to_owned(),
+            };
+        }
         if candidates.iter().flat_map(|it| &it.sentinels).any(|number| votes.is_absent(*number)) {
             text += &format!("; not all of these answer now, but a vote counts for {VOTE_LASTS:?}");
         }
