@@ -1,9 +1,10 @@
 //! A worker that was cut off for the reclaim delay calls the callbacks for failed tasks only if the task is still its own.
 
 use std::thread;
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
-use harness::{CAP, Gate, Proxy, wait_until};
+use harness::{CAP, Gate, Proxy, eventually, wait_until};
 use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskResult, TaskRunner};
 
 use super::{QueueFixture, RECLAIM, Remaining, noting};
@@ -68,45 +69,88 @@ fn no_callback_is_called_for_a_task_that_another_instance_has_finished() -> Task
     Ok(())
 }
 
+/// An instance whose task has failed in an outage that has outlasted the reclaim delay.
+struct Outage {
+    late: TaskRunner,
+    calls: Receiver<&'static str>,
+    proxy: Proxy,
+    fixture: QueueFixture,
+}
+
+impl Outage {
+    fn new(configure: impl FnOnce(Builder) -> Builder) -> Self {
+        let (fixture, gate) = (QueueFixture::new("late"), Gate::new());
+        let proxy = Proxy::to(&fixture.server);
+        let (late, calls) = start_failing(configure(behind(&proxy, &fixture)), &gate);
+        job().dispatch(late.client(), &()).expect("it is dispatched");
+        gate.hold(|| {
+            cut_off(&proxy);
+            thread::sleep(RECLAIM);
+        });
+        wait_until_the_run_has_failed(&late);
+        Self { late, calls, proxy, fixture }
+    }
+
+    #[track_caller]
+    fn assert_one_call_of_each(&self) {
+        assert_eq!(Vec::from_iter(self.calls.try_iter()), ["on_failed_task", "on_dead_letter"]);
+        assert_eq!(self.late.activity().failed, 1);
+    }
+}
+
 #[test]
-fn a_task_that_nobody_has_taken_over_gets_its_callbacks_after_the_outage() -> TaskResult {
-    let (fixture, gate) = (QueueFixture::new("late"), Gate::new());
-    let proxy = Proxy::to(&fixture.server);
-    let (late, calls) = start_failing(behind(&proxy, &fixture), &gate);
-    job().dispatch(&fixture.client().connect()?, &())?;
-
-    gate.hold(|| {
-        cut_off(&proxy);
+fn a_task_that_nobody_has_taken_over_becomes_a_dead_letter_even_during_a_stop() {
+    let outage = Outage::new(|builder| builder.interrupt_after(CAP));
+    thread::scope(|scope| {
+        // It may fail to hand back entries, or to release its lease.
+        scope.spawn(|| outage.late.stop(2 * CAP).ok());
+        // Long enough for the worker to ask again during the stop.
         thread::sleep(RECLAIM);
+        outage.proxy.refuse(false);
     });
-    wait_until_the_run_has_failed(&late);
-    proxy.refuse(false);
-    wait_until(|| fixture.dead_letters().len() == 1);
+    outage.assert_one_call_of_each();
+    assert_eq!(outage.fixture.dead_letters().len(), 1);
+}
 
-    late.stop(CAP)?;
-    assert_eq!(Vec::from_iter(calls.try_iter()), ["on_failed_task", "on_dead_letter"]);
-    assert_eq!(late.activity().failed, 1);
+#[test]
+fn a_task_that_redis_has_forgotten_gets_its_callbacks() -> TaskResult {
+    let outage = Outage::new(|builder| builder);
+    outage.fixture.server.command(&["FLUSHALL"]);
+    outage.proxy.refuse(false);
+    wait_until(|| outage.calls.len() == 2);
+    outage.late.stop(CAP)?;
+    outage.assert_one_call_of_each();
     Ok(())
 }
 
 #[test]
-fn a_stop_ends_the_wait_for_an_answer_and_leaves_the_task_to_others() -> TaskResult {
+fn a_stop_that_interrupts_its_tasks_ends_the_wait_and_calls_the_callbacks() {
+    let outage = Outage::new(|builder| builder.interrupt_after(Duration::ZERO));
+    // It cannot store the dead letter.
+    outage.late.stop(RECLAIM).ok();
+    wait_until(|| outage.calls.len() == 2);
+    outage.assert_one_call_of_each();
+}
+
+#[test]
+fn a_late_worker_does_not_promise_a_retry() -> TaskResult {
     let (fixture, gate) = (QueueFixture::new("late"), Gate::new());
     let proxy = Proxy::to(&fixture.server);
-    let (late, calls) = start_failing(behind(&proxy, &fixture), &gate);
-    job().dispatch(&fixture.client().connect()?, &())?;
-
+    let (report, reports) = unbounded();
+    let builder = behind(&proxy, &fixture).on_error(move |error| _ = report.send(error.to_string()));
+    let in_task = gate.clone();
+    let fail = move |_: &Context, ()| in_task.pass().and::<()>(Err("no luck".into()));
+    let late = builder.task(job().retries(1), fail).start()?;
+    job().dispatch(late.client(), &())?;
     gate.hold(|| {
         cut_off(&proxy);
         thread::sleep(RECLAIM);
     });
-    wait_until_the_run_has_failed(&late);
-    // It may fail to release its lease.
-    late.stop(CAP).ok();
 
-    assert_eq!(calls.try_iter().next(), None);
-    assert_eq!(late.activity().failed, 1, "the worker has returned");
-    assert_eq!(fixture.remaining(), Remaining { entries: 1, pending: 1 });
+    let retry =
+        eventually(CAP, || reports.try_iter().find(|it| it.contains("tried again in")).ok_or("no report"));
+    assert!(retry.contains("unless another instance has taken it over"), "{retry}");
+    late.stop(Duration::ZERO).ok();
     Ok(())
 }
 

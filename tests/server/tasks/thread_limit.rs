@@ -106,7 +106,8 @@ fn the_limit_is_named_once_and_the_pool_grows_when_it_is_lifted() {
         let limit = getrlimit(Resource::As);
         let (runner, refusals) = start_limited(worker_per_task(small_pool(&server.url())));
         dispatch(&runner, 100);
-        refusals.recv_timeout(CAP).expect("a refusal");
+        let refusal = refusals.recv_timeout(CAP).expect("a refusal");
+        assert!(refusal.contains("limit on threads"), "{refusal}");
         // The second attempt gets further, and is refused too.
         let first = runner.activity().workers;
         setrlimit(Resource::As, limit).expect("the limit can be raised again");

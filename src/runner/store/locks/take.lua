@@ -8,7 +8,7 @@ local shared_lock, scoped_lock = KEYS[1], KEYS[2]
 local lock_value, lasts, ignores_memory = ARGV[1], ARGV[2], ARGV[3] == '1'
 
 -- After a script's first write, a server that is out of memory lets it finish.
-if ignores_memory and redis.pcall('EXISTS', scoped_lock) == 0 then redis.call('DEL', scoped_lock) end
+if ignores_memory and redis.pcall('EXISTS', scoped_lock) == 0 then redis.pcall('DEL', scoped_lock) end
 local lock, is_own = choose_lock(shared_lock, scoped_lock, lock_value)
 if not lock then return nil end
 return redis.call('SET', lock, lock_value, is_own and 'XX' or 'NX', 'PX', lasts) and {lock, is_own and 1 or 0}

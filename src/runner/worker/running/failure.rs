@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::held_task::{HeldTask, TaskFailure};
-use super::late::{LateCheck, confirm_for_callbacks};
+use super::late::has_lost;
 use super::settle::{end, end_without_effects};
 use crate::base::{log, millis};
 use crate::runner::error::{Error, ErrorKind};
@@ -27,15 +27,13 @@ const MAX_LISTED_CHARS: usize = 1000;
 /// Settles a task that could not start, or whose handler has failed.
 pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
     let TaskFailure { kind, error } = failure;
-    if confirm_for_callbacks(&task, kind, &error) == LateCheck::Unanswered {
-        count_failure(&task);
-        return abandon(&task, error);
-    }
+    // This comes first, since the server's answer can also bring a cancellation.
+    let is_lost = has_lost(&task, kind, &error);
     if task.is_cancelled() {
         log::debug!("{error}; it was cancelled, and is not tried again");
         return end_without_effects(task, Ending::Cancelled);
     }
-    if task.fetched.batch.is_lost(task.fetched.index) {
+    if is_lost {
         // If a unique task has failed for good and the server no longer has it, nobody else would release its lock.
         release_stray_lock(&task, kind, &error);
         return release_lost(&task, error);
@@ -223,7 +221,13 @@ fn report_retry(task: &HeldTask<'_>, error: Error, next: &NextTry) {
 
     // A task that coalesces gives way to a newer one with the same key.
     let coalesces = task.handler.is_some_and(|handler| handler.task.limits().coalesces());
-    let unless = if coalesces { " unless a later task replaces it" } else { "" };
+    let unless = if task.fetched.batch.may_be_taken_over() && !task.queue.is_confirmed(&task.fetched.batch) {
+        " unless another instance has taken it over"
+    } else if coalesces {
+        " unless a later task replaces it"
+    } else {
+        ""
+    };
     // Whole milliseconds keep the message short.
     let delay = Duration::from_millis(millis(next.delay));
     task.report(error.and(&format!(", and is tried again in {delay:?}{unless}")));

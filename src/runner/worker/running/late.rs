@@ -14,36 +14,37 @@ use crate::runner::worker::holding::confirm::confirm_batch;
 /// The pause between two questions to a server that does not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum LateCheck {
-    /// If the task is lost, its batch now says so.
-    Done,
-    /// The instance is stopping, and does not know whether it still holds the task.
-    Unanswered,
-}
-
-/// Asks the server whether this instance still holds a failed task, if it may not and a callback would be called for it.
+/// Whether a failed task is no longer this instance's to settle.
 ///
-/// An outage is waited out, up to the instance's stop. Giving up earlier would run the task again.
-pub(super) fn confirm_for_callbacks(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) -> LateCheck {
-    let HeldTask { instance, queue, fetched, .. } = task;
+/// If that is in doubt and a callback would be called, it asks the server first.
+pub(super) fn has_lost(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) -> bool {
+    let HeldTask { instance, fetched, .. } = task;
+    let is_lost = || fetched.batch.is_lost(fetched.index);
     let has_callback = instance.failed_task_callback.is_some() || instance.hooks.dead_letter.is_some();
-    if !has_callback || !fetched.batch.may_be_taken_over() || !task.is_given_up_by(kind, error) {
-        return LateCheck::Done;
+    if is_lost() || !has_callback || !fetched.batch.may_be_taken_over() || !task.is_given_up_by(kind, error) {
+        return is_lost();
     }
 
+    await_confirmation(task);
+    // A foreign task was not taken over, but forgotten by the server. The callbacks may be its last trace.
+    is_lost() && !fetched.is_foreign()
+}
+
+/// Waits until the server has said whether this instance still holds the task.
+///
+/// It gives up if the server refuses to say, or when a stop asks the running tasks to end. The task then counts as held,
+/// since leaving it to another instance would run it again.
+fn await_confirmation(task: &HeldTask<'_>) {
+    let HeldTask { instance, queue, fetched, .. } = task;
     while !task.is_cancelled() && !fetched.batch.is_lost(fetched.index) && !queue.is_confirmed(&fetched.batch)
     {
         // The heartbeats fail in the same way, and report that.
-        let Err(error) = confirm_batch(instance, queue, &fetched.batch) else { break };
-        log::debug!("{error}");
-        // A server that refuses heartbeats will never answer, and the task must still end.
-        if !error.may_pass() {
-            break;
-        }
-        if instance.stopping.wait(RETRY_PAUSE) {
-            return LateCheck::Unanswered;
+        let Err(error) = confirm_batch(instance, queue, &fetched.batch) else { return };
+        if !error.may_pass() || instance.interrupting.wait(RETRY_PAUSE) {
+            let id = task.full_id();
+            return log::warn!(
+                "the failed task {id} is given up, although another instance may have taken it over: {error}"
+            );
         }
     }
-    LateCheck::Done
 }
