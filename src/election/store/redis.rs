@@ -204,9 +204,11 @@ impl RedisStore {
 
     /// Leases on the primary that the Sentinels with these URLs watch under the name `primary`. It does no I/O.
     ///
-    /// The store asks all Sentinels at once before it connects. It uses the server that the newest configuration
-    /// names, if that server says that it is a primary. A Sentinel that hangs causes one delay. After that it is
-    /// skipped for ten seconds, if more than half of all Sentinels answer.
+    /// The store asks all Sentinels at once before it connects. It uses the server that
+    /// [ranks best](crate::guide::failover#when-sentinels-disagree), if that server says that it is a primary.
+    ///
+    /// A Sentinel that hangs causes one delay. After that it is skipped for ten seconds, if more than half of all
+    /// Sentinels answer.
     ///
     /// User and password in the URLs are for the *Sentinels*, the database is for the servers. `rediss://` Sentinels
     /// mean TLS to the servers, too; `with_tls` turns it on for the servers alone.
