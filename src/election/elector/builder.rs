@@ -484,7 +484,12 @@ impl Builder {
     ///
     /// Leader work still begins only after `on_promote`. If a callback of an earlier term holds it up for the grace period,
     /// and for at least 5 s, this instance gives the term up to a standby. It contends again once its callbacks have caught up.
-    /// If it knows of no standby, it waits for at least 5 minutes.
+    ///
+    /// If it knows of no standby, it keeps the term for 5 minutes, or for the grace period if that is longer. It then gives up
+    /// all the same, since it cannot see Go instances or other programs that share its lease key.
+    ///
+    /// Do not start a job from `on_promote` with `false`. Without leader work, the instance keeps a new term even while its
+    /// `on_promote` waits behind a callback that hangs.
     ///
     /// Defaults to neither: a release waits for one [`safety_margin`](Self::safety_margin).
     ///
