@@ -49,6 +49,7 @@ impl Leadership {
     ///     let wake = || _ = TcpStream::connect_timeout(&address, Duration::from_millis(100));
     ///     loop {
     ///         // The first `?` passes on the end of the term, and the second an error of `accept`.
+    ///         // The connection of `wake` arrives like a client, but `spawn` starts nothing once the term has ended.
     ///         let (client, _) = leadership.interruptible(|| listener.accept(), wake)??;
     ///         leadership.spawn(move |leadership| echo(&client, &leadership));
     ///     }

@@ -137,7 +137,7 @@ impl Context {
     ///   retries;
     /// - the task runner is being stopped: if it returns an error, another instance runs it at once, and no attempt
     ///   is used;
-    /// - another instance has taken the task over.
+    /// - another instance has taken the task over. A process that wakes from a freeze may not know that yet.
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.check().is_err()

@@ -118,7 +118,7 @@ impl Client {
     ///
     /// A task starts afresh, with its payload, its id, and its first attempt. A unique one takes its lock again. If another
     /// task holds the lock, it stays a dead letter, and the result names it. A delayed task that could not be moved to the
-    /// queue is due at once.
+    /// queue is due at once. A task's `Failed` result is deleted, so a wait for its id gets the result of the new run.
     ///
     /// A coalescing task also stays if a newer one with its key has succeeded since, unless the filter selects it by an id.
     ///

@@ -69,6 +69,8 @@ const MAX_REMEMBERED: usize = 1000;
 ///
 /// Each Redis call ends within the [call limit](ClientBuilder::call_limit), by default 2 s. A method can make several calls, and so
 /// take longer, as when it dispatches in bulk, searches for a task or reads a long list.
+///
+/// After a [fork](crate::guide::library#forks), both processes can use the client. The child opens its own connections.
 #[doc(alias = "producer")]
 #[derive(Clone)]
 pub struct Client(Arc<ClientState>, Arc<Destination>, QueueChoice);

@@ -114,7 +114,8 @@ impl DeadLetterFilter {
         }
     }
 
-    /// The dead letters with these [ids](DeadLetter::id).
+    /// The dead letters with these [ids](DeadLetter::id). For the id that a dispatch has returned, use
+    /// [`task_id`](Self::task_id) instead.
     pub fn ids<S: Into<String>>(ids: impl IntoIterator<Item = S>) -> Self {
         let mut seen = HashSet::new();
         let ids = ids.into_iter().map(Into::into).filter(|id: &String| seen.insert(id.clone())).collect();
