@@ -22,6 +22,7 @@ mod failures;
 mod fetching;
 mod finished;
 mod full;
+mod guards;
 mod hosted;
 mod hostile;
 mod idempotency;
