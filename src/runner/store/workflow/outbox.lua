@@ -86,9 +86,8 @@ local function parse_outbox_message(packed)
   return {number = number, kind = 'task', task = body, lock = lock}
 end
 
--- Returns the lock that a parsed message needs, or nil unless it has a unique task. The lock `lasts` for that many ms.
+-- Returns the lock of a parsed message of the kind 'task', or nil unless that is unique. The lock `lasts` for that many ms.
 local function outbox_lock(message)
-  if message.kind ~= 'task' then return nil end
   local name, value, lasts = unpack(message.lock)
   if not value then return nil end
   return {name = name, value = value, lasts = lasts}
