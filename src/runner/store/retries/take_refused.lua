@@ -2,7 +2,7 @@
 -- the same tasks: no other consumer can read in between. It stops after 1 MB, and skips a task that has moved.
 -- Other instances have *refused* these tasks because they could not read the payloads. The caller can, and so takes them early.
 -- KEYS: retries, stream, the index of each, and the records of limited tasks.
--- ARGV: a seed for ids, group, consumer; then each task's member of the retries.
+-- ARGV: a seed for ids, group, consumer; then members of the retries from find_refused.lua, which all have the field `counts`.
 -- Returns the ids of the entries.
 --#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
@@ -20,7 +20,6 @@ local group, consumer, members = ARGV[2], ARGV[3], slice(ARGV, 4)
 -- adds the whole pause in advance, so this subtracts the unused part. At least 1 remains, which shows that the task was refused.
 local function refund_pause(fields, unused_ms)
   local counts, at = value_of(fields, 'counts')
-  if not counts then return end
   fields[at] = string.gsub(counts, '("unreadable_ms":)(%d+)', function(label, waited_ms)
     return label .. digits(math.max(waited_ms - unused_ms, 1))
   end)
