@@ -50,6 +50,18 @@ impl ScriptFixture {
         texts(&self.call("coalesce/dispatch.lua", QUEUE, &format!("{OPTIONS}, 0, pack({tasks})")))
     }
 
+    /// Delivers a newer task to each of those keys. Returns how many have not replaced their key's task.
+    fn count_waiting_after_delivery(&self, count: u32, message: &str) -> i64 {
+        // A message's number is the Unix µs at which it was sent.
+        let head = "{call('TIME')[1] + 1 .. string.format('%06d', key), 'task', 'queue', {}, ''}";
+        let task = format!("{{'payload', {message}, coalescing(key)}}");
+        let messages = format!("each({count}, function(key) return pack({head}, {task}) end)");
+
+        let arguments = format!("{OPTIONS}, 'source', 'channel', '', '', unpack({messages})");
+        self.call("workflow/deliver.lua", QUEUE, &arguments);
+        self.command("ZCARD held").int()
+    }
+
     /// How many rows `inspect/list.lua` returns.
     fn count_listed(&self, key: &str, state: &str) -> usize {
         self.call("inspect/list.lua", key, &format!("'{state}', 'g', '', 100, 10")).list()[1].list().len()
@@ -314,13 +326,22 @@ fn a_script_reads_only_its_budget_to_replace_coalescing_tasks() {
     // A delivery cannot stop halfway. It replaces 4 MiB, which is 14 tasks, and lets the new tasks wait behind the others.
     redis.reset();
     redis.coalesce(16, &large);
-    let head = "{call('TIME')[1] + 1 .. string.format('%06d', key), 'task', 'queue', {}, ''}";
-    let messages =
-        format!("each(16, function(key) return pack({head}, {{'payload', SMALL, coalescing(key)}}) end)");
-    redis.call(
-        "workflow/deliver.lua",
-        QUEUE,
-        &format!("{OPTIONS}, 'source', 'channel', '', '', unpack({messages})"),
-    );
-    assert_eq!(redis.command("ZCARD held").int(), 2);
+    assert_eq!(redis.count_waiting_after_delivery(16, "SMALL"), 2);
+
+    // It may also read as much as the new tasks have brought, here 1 MB.
+    redis.reset();
+    redis.coalesce(16, &large);
+    assert_eq!(redis.count_waiting_after_delivery(16, "message(65000)"), 0);
+}
+
+#[test]
+fn a_finished_task_keeps_only_the_start_of_its_message() {
+    let redis = ScriptFixture::new();
+    redis.prepare("call('XADD', 'stream', '1-1', 'payload', message(10000))");
+    // The queue keeps finished tasks for ten minutes.
+    redis.call("settle/cancel.lua", QUEUE, "1, 'g', 1, '', '600000 ', '1-1', 'channel', ''");
+
+    let record = redis.command("HGET finished 1-1");
+    let (_, message) = record.text().split_once('\n').expect("two lines");
+    assert_eq!(message.len(), 8192);
 }
