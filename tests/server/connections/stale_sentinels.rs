@@ -8,7 +8,7 @@ use harness::electors::{MS, leads, side_by_side};
 use harness::replicas::{ARGS, ok, wait_for_replicas};
 use harness::sentinels::{MASTER, url_through};
 use harness::warnings::warnings;
-use harness::{CAP, Proxy, Reply, Server, eventually, in_own_process, run, wait_until};
+use harness::{CAP, Proxy, Server, eventually, in_own_process, run, wait_until};
 use taskrunner::election::{Elector, Strict};
 use taskrunner::runner::Client;
 
@@ -53,10 +53,7 @@ impl Split {
 
 /// It never starts a failover, since it lacks a quorum.
 pub(super) fn sentinel_of(primary: &Server, epoch: u64) -> Server {
-    sentinel_at(primary.port(), epoch)
-}
-
-fn sentinel_at(port: u16, epoch: u64) -> Server {
+    let port = primary.port();
     let lines =
         format!("sentinel monitor {MASTER} 127.0.0.1 {port} 2\nsentinel config-epoch {MASTER} {epoch}\n");
     Server::configured(&lines, &["--sentinel"])
@@ -210,24 +207,6 @@ fn a_client_follows_sentinels_that_are_all_rebuilt_at_epoch_0() {
     wait_until(|| split.real.admin().our_clients().is_empty());
     client.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(tasks_on(&split.stale), 1);
-}
-
-#[test]
-fn a_client_uses_the_one_address_of_the_primary_that_it_can_reach() {
-    let primary = Server::with(&ARGS);
-    let other_address = Proxy::to(&primary);
-    let sentinels = [primary.port(), other_address.port()].map(|port| sentinel_at(port, 0));
-    for sentinel in &sentinels {
-        let is_run_id = |value: &Reply| value.text().len() == 40;
-        wait_until(|| sentinel.command(&["SENTINEL", "MASTER", MASTER]).list().iter().any(is_run_id));
-    }
-    take_down(&other_address);
-
-    // Two of the three name the address that is down.
-    let proxies = [0, 1, 1].map(|number| Proxy::to(&sentinels[number]));
-    let client = Client::builder(url_through(&proxies), "tasks").task("note").call_limit(CAP).connect();
-    client.expect("good options").dispatch("note", &0).expect("it is dispatched");
-    assert_eq!(tasks_on(&primary), 1);
 }
 
 #[test]

@@ -19,8 +19,6 @@ pub(in crate::redis) struct Vote {
     pub(in crate::redis) server: Address,
     /// The number of that configuration; zero if the ACL hides it.
     pub(in crate::redis) epoch: u64,
-    /// The id of the server's process, if the Sentinel tells it. It shows that two addresses are one server.
-    pub(in crate::redis) run_id: Option<String>,
 }
 
 /// How one poll of a Sentinel has ended.
@@ -164,7 +162,7 @@ impl Votes {
     pub(in crate::redis) fn candidates(&self) -> Vec<PrimaryCandidate> {
         let mut candidates = Vec::<PrimaryCandidate>::new();
         for (number, voter) in self.voters.iter().enumerate() {
-            let Some(Vote { server, epoch, .. }) = &voter.vote else { continue };
+            let Some(Vote { server, epoch }) = &voter.vote else { continue };
             if let Some(candidate) = candidates.iter_mut().find(|it| it.server == *server) {
                 candidate.epoch = candidate.epoch.max(*epoch);
                 candidate.sentinels.push(number);
@@ -184,21 +182,11 @@ impl Votes {
     pub(super) fn eligible(&self) -> Vec<PrimaryCandidate> {
         let all = self.candidates();
         let is_outvoted = |candidate: &PrimaryCandidate| {
-            let better = all
-                .iter()
-                .filter(|other| other.rank() > candidate.rank() && !self.is_one_server(other, candidate));
+            let better = all.iter().filter(|other| other.rank() > candidate.rank());
             let against: usize = better.map(|other| other.sentinels.len()).sum();
             against > candidate.sentinels.len() && Rule::OutvotedIsBarred.applies()
         };
         all.iter().filter(|candidate| !is_outvoted(candidate)).cloned().collect()
-    }
-
-    /// Whether these are two addresses of one process. A client may be able to reach only one of them.
-    fn is_one_server(&self, one: &PrimaryCandidate, other: &PrimaryCandidate) -> bool {
-        let run_id = |candidate: &PrimaryCandidate| {
-            candidate.sentinels.iter().find_map(|number| self.of(*number)?.run_id.as_ref())
-        };
-        run_id(one).is_some() && run_id(one) == run_id(other)
     }
 
     /// The eligible servers that outrank this one.
@@ -322,11 +310,7 @@ mod tests {
         let now = Instant::from_millis(0);
         let mut votes = Votes::new(3);
         for (sentinel, port) in [1, 2, 2].into_iter().enumerate() {
-            let vote = Vote {
-                server: Address::Tcp { host: "redis".to_owned(), port },
-                epoch: port.into(),
-                run_id: None,
-            };
+            let vote = Vote { server: Address::Tcp { host: "redis".to_owned(), port }, epoch: port.into() };
             votes.record(sentinel, PollResult::Named { vote, is_same_connection: false }, now);
         }
         assert!(votes.disagree());

@@ -197,10 +197,7 @@ impl ModelClient {
                 let (server, epoch) = sentinel.answer();
                 let is_same_connection = self.pollers[number].connected_to == Some(sentinel.restarts);
                 self.hear(number, (server, epoch), site.now);
-                PollResult::Named {
-                    vote: Vote { server: address(server), epoch, run_id: None },
-                    is_same_connection,
-                }
+                PollResult::Named { vote: Vote { server: address(server), epoch }, is_same_connection }
             }
             Health::Stalled => PollResult::TimedOut,
             Health::Dead => PollResult::Refused,
