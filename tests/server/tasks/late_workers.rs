@@ -78,13 +78,13 @@ struct Outage {
 }
 
 impl Outage {
-    fn new(configure: impl FnOnce(Builder) -> Builder) -> Self {
+    fn new(begin: fn(&Proxy), configure: impl FnOnce(Builder) -> Builder) -> Self {
         let (fixture, gate) = (QueueFixture::new("late"), Gate::new());
         let proxy = Proxy::to(&fixture.server);
         let (late, calls) = start_failing(configure(behind(&proxy, &fixture)), &gate);
-        job().dispatch(late.client(), &()).expect("it is dispatched");
+        job().dispatch(&fixture.client().connect().expect("good options"), &()).expect("it is dispatched");
         gate.hold(|| {
-            cut_off(&proxy);
+            begin(&proxy);
             thread::sleep(RECLAIM);
         });
         wait_until_the_run_has_failed(&late);
@@ -100,7 +100,7 @@ impl Outage {
 
 #[test]
 fn a_task_that_nobody_has_taken_over_becomes_a_dead_letter_even_during_a_stop() {
-    let outage = Outage::new(|builder| builder.interrupt_after(CAP));
+    let outage = Outage::new(cut_off, |builder| builder.interrupt_after(CAP));
     thread::scope(|scope| {
         // It may fail to hand back entries, or to release its lease.
         scope.spawn(|| outage.late.stop(2 * CAP).ok());
@@ -114,7 +114,7 @@ fn a_task_that_nobody_has_taken_over_becomes_a_dead_letter_even_during_a_stop() 
 
 #[test]
 fn a_task_that_redis_has_forgotten_gets_its_callbacks() -> TaskResult {
-    let outage = Outage::new(|builder| builder);
+    let outage = Outage::new(cut_off, |builder| builder);
     outage.fixture.server.command(&["FLUSHALL"]);
     outage.proxy.refuse(false);
     wait_until(|| outage.calls.len() == 2);
@@ -125,11 +125,18 @@ fn a_task_that_redis_has_forgotten_gets_its_callbacks() -> TaskResult {
 
 #[test]
 fn a_stop_that_interrupts_its_tasks_ends_the_wait_and_calls_the_callbacks() {
-    let outage = Outage::new(|builder| builder.interrupt_after(Duration::ZERO));
-    // It cannot store the dead letter.
-    outage.late.stop(RECLAIM).ok();
-    wait_until(|| outage.calls.len() == 2);
-    outage.assert_one_call_of_each();
+    for begin in [cut_off, Proxy::hold] {
+        // A call that hangs would outlast the wait below.
+        let outage =
+            Outage::new(begin, |builder| builder.call_limit(2 * CAP).interrupt_after(Duration::ZERO));
+        thread::scope(|scope| {
+            scope.spawn(|| outage.late.stop(2 * CAP).ok());
+            wait_until(|| outage.calls.len() == 2);
+            outage.proxy.refuse(false);
+            outage.proxy.pass();
+        });
+        outage.assert_one_call_of_each();
+    }
 }
 
 #[test]
@@ -141,7 +148,7 @@ fn a_late_worker_does_not_promise_a_retry() -> TaskResult {
     let in_task = gate.clone();
     let fail = move |_: &Context, ()| in_task.pass().and::<()>(Err("no luck".into()));
     let late = builder.task(job().retries(1), fail).start()?;
-    job().dispatch(late.client(), &())?;
+    job().dispatch(&fixture.client().connect()?, &())?;
     gate.hold(|| {
         cut_off(&proxy);
         thread::sleep(RECLAIM);

@@ -10,6 +10,8 @@
 //! - *deleted*: it is gone from the stream, although its task may still run here;
 //! - *foreign*: another server delivered it, and on this one its id may name another task.
 
+use std::time::Duration;
+
 use crate::redis::{CallError, Generation};
 use crate::runner::error::Error;
 use crate::runner::shared::fetched::EntryBatch;
@@ -129,9 +131,10 @@ pub(crate) fn confirm_batch(
     instance: &Instance,
     queue: &QueueState,
     batch: &EntryBatch,
+    limit: Duration,
 ) -> Result<(), Error> {
     let stream = &queue.store.keys.stream;
-    let mut connection = queue.store.connection(&instance.exiting, instance.settings.call_limit);
+    let mut connection = queue.store.connection(&instance.exiting, limit);
     on_one_server(&mut connection, stream, |connection, generation| {
         confirm(instance, queue, connection, generation, &[batch], |batch| !queue.is_confirmed(batch))
     })

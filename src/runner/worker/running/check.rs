@@ -87,7 +87,7 @@ fn ensure_confirmed(instance: &Instance, queue: &QueueState, batch: &EntryBatch)
         return true;
     }
 
-    if let Err(error) = confirm_batch(instance, queue, batch) {
+    if let Err(error) = confirm_batch(instance, queue, batch, instance.settings.call_limit) {
         instance.report_unless(&instance.exiting, error);
         // The entry is handed back next, and must not return in a tight loop.
         instance.stopping.wait(FAILURE_PAUSE);

@@ -11,6 +11,8 @@ use crate::runner::error::Error;
 use crate::runner::model::FailureKind;
 use crate::runner::worker::holding::confirm::confirm_batch;
 
+/// How long one question may take, so that a stop is noticed soon. A slower server's answer comes with the regular heartbeat.
+const QUESTION_LIMIT: Duration = Duration::from_millis(500);
 /// The pause between two questions to a server that does not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -36,10 +38,11 @@ pub(super) fn has_lost(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error
 /// since leaving it to another instance would run it again.
 fn await_confirmation(task: &HeldTask<'_>) {
     let HeldTask { instance, queue, fetched, .. } = task;
+    let limit = QUESTION_LIMIT.min(instance.settings.call_limit);
     while !task.is_cancelled() && !fetched.batch.is_lost(fetched.index) && !queue.is_confirmed(&fetched.batch)
     {
         // The heartbeats fail in the same way, and report that.
-        let Err(error) = confirm_batch(instance, queue, &fetched.batch) else { return };
+        let Err(error) = confirm_batch(instance, queue, &fetched.batch, limit) else { return };
         if !error.may_pass() || instance.interrupting.wait(RETRY_PAUSE) {
             let id = task.full_id();
             return log::warn!(
