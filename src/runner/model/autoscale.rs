@@ -224,12 +224,12 @@ impl<'a> InstanceLoad<'a> {
         let could_grow = |demand: &&Demand<'_>| demand.startable() > 0.0 && demand.queue.cap() > current;
         let mut busy = self.busy();
         for demand in self.demands.iter().filter(could_grow) {
+            // Its further workers are added below, and count against its cap too.
+            let within_cap = f64::from(demand.queue.cap()) - demand.further_workers(pace);
             if demand.waited() > 2.0 * pace.within {
-                // Its further workers are added below, and count against its cap too.
-                let within_cap = f64::from(demand.queue.cap()) - demand.further_workers(pace);
                 busy = busy.max(within_cap.min(2.0 * f64::from(current)));
             } else if demand.waited() > pace.within {
-                busy = busy.max(current.into());
+                busy = busy.max(within_cap.min(current.into()));
             }
         }
 

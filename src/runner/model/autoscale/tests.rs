@@ -173,9 +173,12 @@ fn a_missed_target_adds_no_workers_beyond_a_cap() {
 
 #[test]
 fn a_capped_queue_that_is_late_does_not_double_the_pool_for_the_others() {
-    let late = capped(24, QueueLoad { waited: 2 * TARGET, ..queue(&["a"], 20, 1000) });
-    // The cap, and six for the other queue's tasks.
-    assert_eq!(autoscaler(20).decide(&seen(&[late, queue(&["a"], 0, 30)], 20.0)).workers, 30);
+    for (busy, waited) in [(20, 2 * TARGET), (10, 2 * TARGET), (10, TARGET * 3 / 4)] {
+        let late = capped(24, QueueLoad { waited, ..queue(&["a"], busy, 1000) });
+        let decision = autoscaler(20).decide(&seen(&[late, queue(&["a"], 0, 30)], busy as f64));
+        // The cap, and six for the other queue's tasks.
+        assert_eq!(decision.workers, 30, "{busy} busy after {waited:?}");
+    }
 }
 
 #[test]
