@@ -23,7 +23,8 @@ impl<'a> LayoutCheck<'a> {
             return self.follow_function(line);
         }
 
-        if let Some(rest) = line.strip_prefix("local function") {
+        if let Some(rest) = line.strip_prefix("local function").filter(|rest| !rest.starts_with(is_name_char))
+        {
             let name = rest.strip_prefix(' ').and_then(|rest| rest.split_once('(')).map(|(name, _)| name);
             let name = name.filter(|name| name.chars().all(is_name_char));
             self.declare(name.ok_or("expected local function NAME(")?)?;

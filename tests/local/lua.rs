@@ -54,7 +54,10 @@ fn a_constants_name_stays_in_a_string_and_as_a_field() {
 
 #[test]
 fn a_comment_at_the_end_of_a_line_has_no_effect() {
-    assert_eq!(inlined("local a = 1 -- a string", "x = a -- it's math"), "local a = 1\nx = a");
+    assert_eq!(
+        inlined("local functions = 1 -- a string", "x = 2 -- it's math"),
+        "local functions = 1\nx = 2"
+    );
     assert_eq!(inlined("local function unused()\n  f()\nend -- of unused", "x = 1"), "x = 1");
 }
 
