@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use harness::{CAP, Gate, Proxy, eventually, wait_until};
-use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskResult, TaskRunner};
+use taskrunner::runner::{Builder, Context, ErrorKind, Retry, Task, TaskResult, TaskRunner};
 
 use super::{QueueFixture, RECLAIM, Remaining, noting};
 
@@ -18,7 +18,7 @@ fn start_failing(builder: Builder, gate: &Gate) -> (TaskRunner, Receiver<&'stati
     let (called, calls) = unbounded();
     let (gate, on_failed_task) = (gate.clone(), called.clone());
     let runner = builder
-        .task(job(), move |_: &Context, ()| gate.pass().and(Err("no luck".into())))
+        .task(job(), move |_: &Context, ()| gate.pass().and(Err(Retry::never("no luck").into())))
         .on_failed_task(move |_| {
             on_failed_task.send("on_failed_task").ok();
             Err("not handled")
@@ -38,7 +38,7 @@ fn cut_off(proxy: &Proxy) {
     proxy.reset_all();
 }
 
-/// The run is in the metrics just before the worker settles it.
+/// The run is in the metrics just before the worker settles it. Reading those takes a call, so Redis must not hang.
 fn wait_until_the_run_has_failed(runner: &TaskRunner) {
     let counts_it = |line: &str| line.contains(r#"outcome="failed""#) && line.ends_with(" 1");
     wait_until(|| runner.metrics().lines().any(counts_it));
@@ -69,7 +69,7 @@ fn no_callback_is_called_for_a_task_that_another_instance_has_finished() -> Task
     Ok(())
 }
 
-/// An instance whose task has failed in an outage that has outlasted the reclaim delay.
+/// An instance whose task fails in an outage that has outlasted the reclaim delay.
 struct Outage {
     late: TaskRunner,
     calls: Receiver<&'static str>,
@@ -87,7 +87,6 @@ impl Outage {
             begin(&proxy);
             thread::sleep(RECLAIM);
         });
-        wait_until_the_run_has_failed(&late);
         Self { late, calls, proxy, fixture }
     }
 
@@ -101,6 +100,7 @@ impl Outage {
 #[test]
 fn a_task_that_nobody_has_taken_over_becomes_a_dead_letter_even_during_a_stop() {
     let outage = Outage::new(cut_off, |builder| builder.interrupt_after(CAP));
+    wait_until_the_run_has_failed(&outage.late);
     thread::scope(|scope| {
         // It may fail to hand back entries, or to release its lease.
         scope.spawn(|| outage.late.stop(2 * CAP).ok());
@@ -115,6 +115,7 @@ fn a_task_that_nobody_has_taken_over_becomes_a_dead_letter_even_during_a_stop() 
 #[test]
 fn a_task_that_redis_has_forgotten_gets_its_callbacks() -> TaskResult {
     let outage = Outage::new(cut_off, |builder| builder);
+    wait_until_the_run_has_failed(&outage.late);
     outage.fixture.server.command(&["FLUSHALL"]);
     outage.proxy.refuse(false);
     wait_until(|| outage.calls.len() == 2);
@@ -147,7 +148,7 @@ fn a_late_worker_does_not_promise_a_retry() -> TaskResult {
     let builder = behind(&proxy, &fixture).on_error(move |error| _ = report.send(error.to_string()));
     let in_task = gate.clone();
     let fail = move |_: &Context, ()| in_task.pass().and::<()>(Err("no luck".into()));
-    let late = builder.task(job().retries(1), fail).start()?;
+    let _late = builder.task(job().retries(1).backoff(|_| 10 * CAP), fail).start()?;
     job().dispatch(&fixture.client().connect()?, &())?;
     gate.hold(|| {
         cut_off(&proxy);
@@ -157,7 +158,8 @@ fn a_late_worker_does_not_promise_a_retry() -> TaskResult {
     let retry =
         eventually(CAP, || reports.try_iter().find(|it| it.contains("tried again in")).ok_or("no report"));
     assert!(retry.contains("unless another instance has taken it over"), "{retry}");
-    late.stop(Duration::ZERO).ok();
+    // The stop would otherwise wait for Redis, to store the retry.
+    proxy.refuse(false);
     Ok(())
 }
 
