@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use harness::{CAP, Gate, Proxy, eventually, wait_until};
-use taskrunner::runner::{Builder, Context, ErrorKind, Retry, Task, TaskResult, TaskRunner};
+use taskrunner::runner::{Builder, Context, Retry, Task, TaskResult, TaskRunner};
 
 use super::{QueueFixture, RECLAIM, Remaining, noting};
 
@@ -164,16 +164,20 @@ fn a_late_worker_does_not_promise_a_retry() -> TaskResult {
 }
 
 #[test]
-fn a_task_that_was_never_at_risk_needs_no_heartbeat_for_its_callbacks() -> TaskResult {
+fn a_task_that_was_never_at_risk_gets_its_callbacks_without_a_round_trip() -> TaskResult {
     let (fixture, gate) = (QueueFixture::new("late"), Gate::new());
-    let (_runner, calls) = start_failing(fixture.builder(), &gate);
+    let proxy = Proxy::to(&fixture.server);
+    let (runner, calls) = start_failing(behind(&proxy, &fixture).queue(fixture.queue()), &gate);
     job().dispatch(&fixture.client().connect()?, &())?;
-    gate.hold(|| ());
-    fixture.wait_for_error(ErrorKind::Failed, "job");
-    wait_until(|| fixture.dead_letters().len() == 1);
+    gate.hold(|| {
+        // A new connection is no risk of a takeover either.
+        proxy.reset_all();
+        wait_until(|| runner.stats().is_ok());
+        proxy.hold();
+    });
 
-    assert_eq!(calls.len(), 2);
-    let commands = fixture.server.command(&["INFO", "commandstats"]);
-    assert!(!commands.text().contains("cmdstat_xclaim"), "{commands:?}");
+    wait_until(|| calls.len() == 2);
+    proxy.pass();
+    wait_until(|| fixture.dead_letters().len() == 1);
     Ok(())
 }
