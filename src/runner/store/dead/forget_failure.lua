@@ -8,9 +8,8 @@ local records, expiries = KEYS[1], KEYS[2]
 local task_id = ARGV[1]
 
 if redis.pcall('EXISTS', records) ~= 1 then return end
--- The caller's `XADD` comes next. If the server would refuse that, the task stays dead, and must keep its result.
+-- The caller's `XADD` comes next. A full server refuses that, and the task must then keep its result.
 check_memory(expiries)
-check_append(records)
 
 if not find_failures(records, expiries, {task_id})[task_id] then return end
 forget_failures(records, expiries, {task_id})
