@@ -16,6 +16,7 @@ local skips_superseded, letter, task_id, fields = ARGV[2] == '1', ARGV[3], ARGV[
 local has_keys = redis.pcall('ZRANGE', dead_keys, 0, 0)[1]
 if has_keys and skips_superseded and is_superseded_letter(dead_keys, letter) then return 0 end
 local has_failed = find_failures(records, expiries, {task_id})
+-- This first write changes nothing, but lets a full server accept the task.
 check_access(queue.stream, 'XDEL')
 
 local entry = try_append(queue, next_id(queue), unpack(fields))
