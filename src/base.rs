@@ -34,7 +34,7 @@ pub(crate) use escape::{escape_controls, escape_glob};
 pub(crate) use files::read_limited;
 pub(crate) use fork::PerProcess;
 #[cfg(feature = "runner")]
-pub(crate) use fork::rng;
+pub(crate) use fork::{in_one_process, rng};
 pub(crate) use interrupt::{CallOwner, interruptible};
 pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};

@@ -1,7 +1,34 @@
 //! The rule for forks: connections, threads and their locks belong to the process that made them.
 
+use std::cell::Cell;
 use std::sync::OnceLock;
 use std::{fmt, mem, process};
+
+thread_local! {
+    /// Set while [`in_one_process`] runs.
+    static KNOWN_PROCESS: Cell<Option<u32>> = const { Cell::new(None) };
+}
+
+fn process_id() -> u32 {
+    KNOWN_PROCESS.get().unwrap_or_else(process::id)
+}
+
+/// Runs `body`, which must not fork. All its checks for a fork then share one system call.
+#[cfg(feature = "runner")]
+pub(crate) fn in_one_process<T>(body: impl FnOnce() -> T) -> T {
+    /// Also after a panic.
+    struct ForgetProcess;
+
+    impl Drop for ForgetProcess {
+        fn drop(&mut self) {
+            KNOWN_PROCESS.set(None);
+        }
+    }
+
+    KNOWN_PROCESS.set(Some(process_id()));
+    let _forget = ForgetProcess;
+    body()
+}
 
 /// A value of which each process has its own. A forked child makes a new one on first use.
 ///
@@ -17,14 +44,14 @@ pub(crate) struct PerProcess<T> {
 
 impl<T> PerProcess<T> {
     pub(crate) fn new(value: T) -> Self {
-        Self { process: process::id(), value: Some(value), replacement: OnceLock::new() }
+        Self { process: process_id(), value: Some(value), replacement: OnceLock::new() }
     }
 
     /// This process's value. After a fork, `replace` makes it. It gets the inherited one, but must not wait for its locks.
     pub(crate) fn get_or(&self, replace: impl FnOnce(&T) -> T) -> &T {
         match self.replacement.get() {
             Some(replacement) => replacement.get_or(replace),
-            None if self.process == process::id() => self.value(),
+            None if self.process == process_id() => self.value(),
             None => self.replacement.get_or_init(|| Box::new(Self::new(replace(self.value())))).value(),
         }
     }
@@ -59,7 +86,7 @@ impl<T: Default> Default for PerProcess<T> {
 impl<T> Drop for PerProcess<T> {
     fn drop(&mut self) {
         // A replaced value is inherited even if the system has reused the id of its process.
-        if self.replacement.get().is_some() || self.process != process::id() {
+        if self.replacement.get().is_some() || self.process != process_id() {
             mem::forget(self.value.take());
         }
     }
@@ -76,10 +103,10 @@ impl<T> fmt::Debug for PerProcess<T> {
 #[cfg(feature = "runner")]
 pub(crate) fn rng() -> rand::rngs::ThreadRng {
     thread_local! {
-        static SEEDED_IN: std::cell::Cell<Option<u32>> = const { std::cell::Cell::new(None) };
+        static SEEDED_IN: Cell<Option<u32>> = const { Cell::new(None) };
     }
     let mut rng = rand::rng();
-    let process = Some(process::id());
+    let process = Some(process_id());
     // If the system refuses a seed, the next call asks again.
     if SEEDED_IN.get() != process && rng.reseed().is_ok() {
         SEEDED_IN.set(process);

@@ -20,7 +20,7 @@ use super::limits::dispatch::limited_script;
 use super::reply::{bytes, is_denied, malformed, parse_id, text};
 use super::script::id_seed;
 use super::{QueueStore, Script, Session, script};
-use crate::base::{Instant, locked, log, millis};
+use crate::base::{Instant, in_one_process, locked, log, millis};
 use crate::redis::{ErrorCode, Outcome, Reply};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, Entry, FIELD, PreparedTask};
@@ -65,11 +65,14 @@ impl DispatchStore<'_> {
 
         let adder = TaskAdder { store: self.session.store };
         let send_part = |sender: &mut PartSender<'_>, tasks: &[&PreparedTask]| {
-            if tasks.iter().all(|task| task.is_plain()) {
-                adder.send_plain(sender, tasks)
-            } else {
-                adder.send_by_rules(sender, tasks, per_script)
-            }
+            // The user's iterator and serializer, which could fork, run between the parts.
+            in_one_process(|| {
+                if tasks.iter().all(|task| task.is_plain()) {
+                    adder.send_plain(sender, tasks)
+                } else {
+                    adder.send_by_rules(sender, tasks, per_script)
+                }
+            })
         };
         let read_reply = |prepared, reply| entry_id(task, &prepared, reply);
 
