@@ -65,6 +65,19 @@ impl Handshake<'_> {
         Ok(self.stream)
     }
 
+    /// Makes sure that this is the process that the Sentinels mean. A server that does not tell its id is used all the same.
+    pub(in crate::redis) fn expect_run_id(mut self, expected: &str) -> Result<Stream, CallError> {
+        let info = match self.exchange(&[cmd("INFO").arg("server").take()])?.pop().unwrap_or_default() {
+            Value::ServerError(error) if !is_unavailable(&error) => return Err(self.refused("INFO", &error)),
+            reply => redis::from_redis_value::<String>(reply).unwrap_or_default(),
+        };
+        if info.lines().filter_map(|line| line.strip_prefix("run_id:")).any(|id| id != expected) {
+            let what = "is another server than the one that the Sentinels see at this address, or has just restarted";
+            return Err(self.error(ErrorClass::Transient, what));
+        }
+        Ok(self.stream)
+    }
+
     fn may_work_without_hello(&self, error: &ServerError) -> bool {
         // A proxy that checks the password itself may accept nothing before AUTH.
         let has_ignored_password = error.code() == "NOAUTH" && self.server.credentials.is_some();
@@ -143,7 +156,7 @@ impl Handshake<'_> {
         let role = match reply {
             Some(Value::ServerError(error)) => {
                 let refused = self.refused("ROLE", &error);
-                if !matches!(error.code(), "NOPERM" | "ERR") && !is_unknown_command(&error) {
+                if !is_unavailable(&error) {
                     return Err(refused);
                 }
                 if !self.has_warned_of_role.swap(true, Ordering::Relaxed) {
@@ -237,6 +250,11 @@ impl Handshake<'_> {
     pub(in crate::redis) fn error(&self, class: ErrorClass, what: &str) -> CallError {
         CallError::new(Outcome::NotSent, class, format!("{} {what}", self.server.address))
     }
+}
+
+/// Whether the server lacks the command, or the user may not call it.
+fn is_unavailable(error: &ServerError) -> bool {
+    matches!(error.code(), "NOPERM" | "ERR") || is_unknown_command(error)
 }
 
 /// A field of a reply like HELLO's: a map, or a flat array in RESP2.

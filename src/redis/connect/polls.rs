@@ -172,7 +172,8 @@ impl Handshake<'_> {
     fn read_answers(&self, replies: Vec<Value>, primary: &str) -> Result<Vote, CallError> {
         let mut replies = replies.into_iter();
         // A user may lack the right to ask for the epoch.
-        let epoch = replies.next().and_then(|reply| field(&reply, "config-epoch")?.parse().ok());
+        let details = replies.next().unwrap_or_default();
+        let epoch = field(&details, "config-epoch").and_then(|epoch| epoch.parse().ok());
         match replies.next().unwrap_or_default() {
             Value::ServerError(error) if is_unknown_command(&error) => Err(self.error(
                 ErrorClass::Permanent,
@@ -184,14 +185,38 @@ impl Handshake<'_> {
                 Err(self.error(ErrorClass::Permanent, &what))
             }
             reply => host_and_port(&reply)
-                .map(|server| Vote { server, epoch: epoch.unwrap_or_default() })
+                .map(|server| Vote {
+                    run_id: run_id(&details, &server),
+                    server,
+                    epoch: epoch.unwrap_or_default(),
+                })
                 .ok_or_else(|| self.error(ErrorClass::Transient, "gave an invalid address for the primary")),
         }
     }
+}
+
+/// The id of this server's process, from the reply to `SENTINEL MASTER`. During a failover, that still describes the old primary.
+fn run_id(details: &Value, server: &Address) -> Option<String> {
+    let described = Address::parse(field(details, "ip")?, field(details, "port")?)?;
+    field(details, "runid").filter(|id| !id.is_empty() && described == *server).map(str::to_owned)
 }
 
 fn host_and_port(reply: &Value) -> Option<Address> {
     let Value::Array(items) = reply else { return None };
     let [host, port] = &items[..] else { return None };
     Address::parse(text(host)?, text(port)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_id_counts_only_for_the_address_that_it_comes_with() {
+        let server = Address::Tcp { host: "redis".to_owned(), port: 1 };
+        for (port, id, expected) in [("1", "a", Some("a")), ("2", "a", None), ("1", "", None)] {
+            let details = ["ip", "redis", "port", port, "runid", id].map(|it| Value::BulkString(it.into()));
+            assert_eq!(run_id(&Value::Array(details.into()), &server).as_deref(), expected);
+        }
+    }
 }

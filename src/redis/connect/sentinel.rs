@@ -10,7 +10,7 @@ use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::poller::{Poller, Pollers};
 use crate::redis::endpoint::primary::search::{PrimarySearch, SearchFailure, SearchStep};
 use crate::redis::endpoint::sentinel::{ExtraPolls, Sentinels, Waiter};
-use crate::redis::endpoint::server::Address;
+use crate::redis::endpoint::server::{Address, Server};
 use crate::redis::error::{CallError, more_useful};
 
 /// A poll is overdue once it has run for this part of a waiting call's time limit, and for the shortest time below.
@@ -54,16 +54,18 @@ impl Connector {
                 SearchStep::Ask => pollers.poll_now(),
                 SearchStep::AwaitFirstVote => wait.for_first_vote(search.asked_at())?,
                 SearchStep::AwaitOthers { until } => wait.until(until)?,
-                SearchStep::Connect { server, parts } => match self.connect_to(&server, parts, deadline) {
-                    Ok(mut new) => {
-                        search.connected(server, new.stream.closer(), new.round_trip, Instant::now());
-                        connected = Some(new);
+                SearchStep::Connect { server, parts, run_id } => {
+                    match self.connect_to_primary(&server, run_id.as_deref(), parts, deadline) {
+                        Ok(mut new) => {
+                            search.connected(server, new.stream.closer(), new.round_trip, Instant::now());
+                            connected = Some(new);
+                        }
+                        Err(error) => {
+                            search.failed(server);
+                            server_error = more_useful(server_error, error);
+                        }
                     }
-                    Err(error) => {
-                        search.failed(server);
-                        server_error = more_useful(server_error, error);
-                    }
-                },
+                }
                 SearchStep::Use { is_fallback } => break Ok(is_fallback),
                 SearchStep::GiveUp(failure) => break Err(failure),
             }
@@ -89,6 +91,22 @@ impl Connector {
                 "the Sentinels name another server as the primary each time they are asked",
             )),
         }
+    }
+
+    /// Connects to a server, which must have this `run_id` if one is given.
+    fn connect_to_primary(
+        &self,
+        address: &Address,
+        run_id: Option<&str>,
+        parts: usize,
+        deadline: &Deadline,
+    ) -> Result<Connected, CallError> {
+        let connected = self.connect_to(address, parts, deadline)?;
+        let Some(run_id) = run_id else { return Ok(connected) };
+        let server = Server { address: address.clone(), ..self.endpoint.server.clone() };
+        let stream =
+            self.handshake(&server, connected.stream, &deadline.share(parts)).expect_run_id(run_id)?;
+        Ok(Connected { stream, ..connected })
     }
 
     /// Starts the thread that ends fallbacks. A call could not do that: it would have to wait for a server that hangs.

@@ -22,6 +22,10 @@ use crate::base::Instant;
 enum Rule {
     /// A server is never used while more Sentinels name better ones.
     OutvotedIsBarred,
+    /// Addresses with the same run id do not outvote each other, since a client may reach only one of them.
+    AliasIsNoRival,
+    /// A connection to the worse of those must confirm that id. An address such as 127.0.0.1 can lead it elsewhere.
+    AliasIsConfirmed,
     /// Any other server may be used once the better ones have failed. That is a *fallback*.
     FallsBack,
     /// A fallback ends when a better server works.
@@ -58,6 +62,8 @@ pub(in crate::redis) struct PrimaryChoice<C> {
 struct OpenConnection<C> {
     handle: C,
     server: Address,
+    /// The run id that it had to confirm.
+    run_id: Option<String>,
     /// The better servers that it has tried in vain, and that have not worked since.
     failed: Vec<Address>,
 }
@@ -103,7 +109,9 @@ impl<C> PrimaryChoice<C> {
     /// Removes the connections whose server may no longer be used, and returns those that the caller still has to close.
     pub(in crate::redis) fn evict(&mut self, is_open: impl Fn(&C) -> bool) -> Vec<C> {
         self.connections.retain(|open| is_open(&open.handle));
-        let evicted = self.connections.extract_if(.., |open| !self.votes.permit(&open.server, &open.failed));
+        let evicted = self
+            .connections
+            .extract_if(.., |open| !self.votes.permit(&open.server, open.run_id.as_deref(), &open.failed));
         evicted.map(|open| open.handle).collect()
     }
 
@@ -123,7 +131,7 @@ mod tests {
     fn a_connection_is_closed_when_a_vote_makes_another_server_more_credible() {
         let server = |host: &str| Address::Tcp { host: host.to_owned(), port: 1 };
         let named = |(host, epoch)| PollResult::Named {
-            vote: Vote { server: server(host), epoch },
+            vote: Vote { server: server(host), epoch, run_id: None },
             is_same_connection: true,
         };
         // The votes when a connection to "a" opens, after "x" has failed. Then which Sentinel is asked, and its vote.
@@ -146,6 +154,7 @@ mod tests {
             choice.connections.push(OpenConnection {
                 handle: (),
                 server: server("a"),
+                run_id: None,
                 failed: vec![server("x")],
             });
             choice.record(sentinel, vote.map_or(PollResult::TimedOut, named), now);

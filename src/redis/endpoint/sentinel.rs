@@ -308,7 +308,7 @@ impl Sentinels {
     }
 
     fn describe_votes(&self) -> String {
-        let describe = |PrimaryCandidate { server, epoch, sentinels }: &PrimaryCandidate| {
+        let describe = |PrimaryCandidate { server, epoch, sentinels, .. }: &PrimaryCandidate| {
             let names =
                 Vec::from_iter(sentinels.iter().map(|number| self.servers[*number].address.to_string()));
             let verb = if names.len() == 1 { "names" } else { "name" };

@@ -8,9 +8,9 @@ use harness::electors::{MS, leads, side_by_side};
 use harness::replicas::{ARGS, ok, wait_for_replicas};
 use harness::sentinels::{MASTER, url_through};
 use harness::warnings::warnings;
-use harness::{CAP, Proxy, Server, eventually, in_own_process, run, wait_until};
+use harness::{CAP, Proxy, Reply, Server, eventually, in_own_process, run, wait_until};
 use taskrunner::election::{Elector, Strict};
-use taskrunner::runner::Client;
+use taskrunner::runner::{Client, Error};
 
 /// Two primaries. The first Sentinel names the stale one in epoch 0, and the others name the real one in epoch 1.
 struct Split {
@@ -53,7 +53,10 @@ impl Split {
 
 /// It never starts a failover, since it lacks a quorum.
 pub(super) fn sentinel_of(primary: &Server, epoch: u64) -> Server {
-    let port = primary.port();
+    sentinel_at(primary.port(), epoch)
+}
+
+fn sentinel_at(port: u16, epoch: u64) -> Server {
     let lines =
         format!("sentinel monitor {MASTER} 127.0.0.1 {port} 2\nsentinel config-epoch {MASTER} {epoch}\n");
     Server::configured(&lines, &["--sentinel"])
@@ -207,6 +210,54 @@ fn a_client_follows_sentinels_that_are_all_rebuilt_at_epoch_0() {
     wait_until(|| split.real.admin().our_clients().is_empty());
     client.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(tasks_on(&split.stale), 1);
+}
+
+/// Sentinels with two addresses of one primary. Two of them name an address that is down, and one names the alias.
+struct TwoAddresses {
+    primary: Server,
+    alias: Proxy,
+    proxies: [Proxy; 3],
+    _down: Proxy,
+    _sentinels: [Server; 2],
+}
+
+impl TwoAddresses {
+    fn new() -> Self {
+        let primary = Server::with(&ARGS);
+        let [alias, down] = [Proxy::to(&primary), Proxy::to(&primary)];
+        let sentinels = [&alias, &down].map(|address| sentinel_at(address.port(), 0));
+        for sentinel in &sentinels {
+            let is_run_id = |value: &Reply| value.text().len() == 40;
+            wait_until(|| sentinel.command(&["SENTINEL", "MASTER", MASTER]).list().iter().any(is_run_id));
+        }
+        take_down(&down);
+        let proxies = [0, 1, 1].map(|number| Proxy::to(&sentinels[number]));
+        Self { primary, alias, proxies, _down: down, _sentinels: sentinels }
+    }
+
+    fn dispatch(&self) -> Result<(), Error> {
+        let client = Client::builder(url_through(&self.proxies), "tasks").task("note").connect()?;
+        client.dispatch("note", &0).map(drop)
+    }
+}
+
+#[test]
+fn a_client_uses_the_one_address_of_the_primary_that_it_can_reach() {
+    let site = TwoAddresses::new();
+    site.dispatch().expect("it is dispatched");
+    ok(&site.primary, &["ACL", "SETUSER", "default", "-info"]);
+    site.dispatch().expect("it needs no further permission");
+    assert_eq!(tasks_on(&site.primary), 2);
+}
+
+#[test]
+fn a_client_refuses_an_address_that_leads_it_to_another_server_than_its_sentinel() {
+    let site = TwoAddresses::new();
+    // The Sentinel keeps its open connection to the primary.
+    let other = Server::with(&ARGS);
+    site.alias.retarget(other.address());
+    site.dispatch().expect_err("it reaches only the other server");
+    assert_eq!(other.command(&["KEYS", "*"]).list(), []);
 }
 
 #[test]

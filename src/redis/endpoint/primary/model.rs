@@ -20,10 +20,12 @@ const SETTLES_IN: u64 = 8000;
 const REAL: usize = 1;
 const STALE: usize = 0;
 const PROMOTED: usize = 2;
+/// In some set-ups, the Sentinels find the real server at this address too.
+const ALIAS: usize = 3;
 
 type Story = fn(&mut StdRng) -> Verdict;
 
-const SET_UPS: [(&str, Story); 16] = [
+const SET_UPS: [(&str, Story); 19] = [
     ("an outage beside a stale Sentinel", outage_beside_a_stale_sentinel),
     ("good Sentinels that restart", good_sentinels_restart),
     ("distant good Sentinels", distant_good_sentinels),
@@ -40,6 +42,9 @@ const SET_UPS: [(&str, Story); 16] = [
     ("one Sentinel knows of a failover", one_knows_of_a_failover),
     ("only a minority is reachable", only_a_minority_is_reachable),
     ("hidden epochs", hidden_epochs),
+    ("only an alias is reachable", only_an_alias_is_reachable),
+    ("an alias leads the clients elsewhere", an_alias_leads_elsewhere),
+    ("an open connection turns out to be to an alias", an_alias_is_heard_first),
 ];
 
 thread_local! {
@@ -66,8 +71,10 @@ fn each_set_up_gets_its_server() {
 
 #[test]
 fn the_model_fails_without_any_one_rule() {
-    let cases: [(&[Rule], Story); 9] = [
+    let cases: [(&[Rule], Story); 11] = [
         (&[Rule::OutvotedIsBarred], random_faults),
+        (&[Rule::AliasIsNoRival], only_an_alias_is_reachable),
+        (&[Rule::AliasIsConfirmed], an_alias_leads_elsewhere),
         (&[Rule::FallsBack], random_faults),
         (&[Rule::FallbackEnds], one_against_one),
         (&[Rule::VoteStands], random_faults),
@@ -358,6 +365,32 @@ fn hidden_epochs(rng: &mut StdRng) -> Verdict {
     all_use_within(1500, PROMOTED, &mut world)
 }
 
+fn only_an_alias_is_reachable(rng: &mut StdRng) -> Verdict {
+    let mut world = beside_an_alias(rng);
+    world.site.clients_find[ALIAS] = REAL;
+    world.site.servers[REAL] = if rng.random() { Stalled } else { Dead };
+    settles_on(ALIAS, &mut world)?;
+    (0..30).try_for_each(|_| all_use_within(TICK, ALIAS, &mut world))
+}
+
+fn an_alias_leads_elsewhere(rng: &mut StdRng) -> Verdict {
+    let mut world = beside_an_alias(rng);
+    world.site.servers[REAL] = if rng.random() { Stalled } else { Dead };
+    world.start_client(0);
+    world.run(SETTLES_IN)?;
+    world.site.servers[REAL] = Up;
+    settles_on(REAL, &mut world)?;
+    never_used(ALIAS, &world)
+}
+
+fn an_alias_is_heard_first(rng: &mut StdRng) -> Verdict {
+    let mut world = beside_an_alias(rng);
+    each(&mut world, |sentinel| sentinel.health = if sentinel.names.0 == ALIAS { Up } else { Dead });
+    settles_on(ALIAS, &mut world)?;
+    each(&mut world, |sentinel| sentinel.health = Up);
+    settles_on(REAL, &mut world)
+}
+
 /// Sentinels with these votes, which begin at a random position in the URL.
 fn world_of(votes: &[Named], rng: &mut StdRng) -> World {
     let mut sentinels =
@@ -368,6 +401,13 @@ fn world_of(votes: &[Named], rng: &mut StdRng) -> World {
 
 fn beside_a_stale_sentinel(good: usize, rng: &mut StdRng) -> World {
     world_of(&[vec![(STALE, 0)], vec![(REAL, 1); good]].concat(), rng)
+}
+
+/// One Sentinel names another address of the real server. The clients find some other server there.
+fn beside_an_alias(rng: &mut StdRng) -> World {
+    let mut world = world_of(&[vec![(ALIAS, 0)], vec![(REAL, 0); rng.random_range(2..=4)]].concat(), rng);
+    world.site.sentinels_find[ALIAS] = REAL;
+    world
 }
 
 fn each(world: &mut World, change: impl FnMut(&mut ModelSentinel)) {

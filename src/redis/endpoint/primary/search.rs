@@ -25,6 +25,8 @@ pub(in crate::redis) struct PrimarySearch<C> {
     /// The servers that it has tried in vain. It tries none of them again.
     failed: Vec<Address>,
     tries: usize,
+    /// The run id that the last of those tries had to confirm.
+    run_id: Option<String>,
     /// Whether no connection had chosen a server when this one got its first vote.
     is_first: bool,
     /// The numbers of the Sentinels that it last waited for in vain.
@@ -46,6 +48,8 @@ pub(in crate::redis) enum SearchStep {
     Connect {
         server: Address,
         parts: usize,
+        /// If it is set, a server with another id counts as failed.
+        run_id: Option<String>,
     },
     /// Use the last connection.
     Use {
@@ -77,6 +81,7 @@ impl<C> PrimarySearch<C> {
             asked_at: now,
             failed: Vec::new(),
             tries: 0,
+            run_id: None,
             is_first: false,
             unanswered: Vec::new(),
         }
@@ -146,7 +151,7 @@ impl<C> PrimarySearch<C> {
             }
             SearchStage::Connected { server, at, round_trip, .. } => {
                 // The votes may have changed while we connected.
-                if !choice.votes.permit(server, &self.failed) {
+                if !choice.votes.permit(server, self.run_id.as_deref(), &self.failed) {
                     return self.try_next_server(choice);
                 }
                 let left = end.saturating_duration_since(*at);
@@ -176,7 +181,9 @@ impl<C> PrimarySearch<C> {
         self.tries += 1;
         // An equal share for each candidate, and one for a server that is promoted meanwhile.
         let parts = untried.len() + 1;
-        SearchStep::Connect { server: untried.swap_remove(0).server, parts }
+        let server = untried.swap_remove(0).server;
+        self.run_id = choice.votes.run_id_to_confirm(&server);
+        SearchStep::Connect { server, parts, run_id: self.run_id.clone() }
     }
 
     /// From now on, `choice` says when the connection must close.
@@ -187,7 +194,7 @@ impl<C> PrimarySearch<C> {
             choice.note_working(&server);
             // Other failures are forgotten, since nobody would probe those servers.
             let failed = choice.votes.better_than(&server);
-            choice.connections.push(OpenConnection { handle, server, failed });
+            choice.connections.push(OpenConnection { handle, server, run_id: self.run_id.take(), failed });
         }
     }
 }
@@ -203,7 +210,7 @@ mod tests {
         let server = Address::Tcp { host: "redis".to_owned(), port: 1 };
         for (round_trip, expected) in [(1, Some(1250)), (100, Some(1000)), (150, None)] {
             let mut choice = PrimaryChoice::new(Votes::new(3));
-            let vote = Vote { server: server.clone(), epoch: 0 };
+            let vote = Vote { server: server.clone(), epoch: 0, run_id: None };
             choice.record(0, PollResult::Named { vote, is_same_connection: false }, at(0));
             let mut search = PrimarySearch { is_first: true, ..PrimarySearch::new(at(0)) };
             search.connected(server.clone(), (), Duration::from_millis(round_trip), at(500));

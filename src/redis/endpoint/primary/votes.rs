@@ -19,6 +19,8 @@ pub(in crate::redis) struct Vote {
     pub(in crate::redis) server: Address,
     /// The number of that configuration; zero if the ACL hides it.
     pub(in crate::redis) epoch: u64,
+    /// The id of the server's process, if the Sentinel tells it. It shows that two addresses are one server.
+    pub(in crate::redis) run_id: Option<String>,
 }
 
 /// How one poll of a Sentinel has ended.
@@ -42,6 +44,8 @@ pub(in crate::redis) struct PrimaryCandidate {
     pub(in crate::redis) epoch: u64,
     /// The numbers of the Sentinels that name it.
     pub(in crate::redis) sentinels: Vec<usize>,
+    /// From the latest of its votes that has one.
+    run_id: Option<String>,
 }
 
 /// The answers of all Sentinels.
@@ -82,6 +86,15 @@ struct VoteMove {
 impl PrimaryCandidate {
     pub(in crate::redis) fn rank(&self) -> (u64, usize) {
         (self.epoch, self.sentinels.len())
+    }
+
+    /// Whether the Sentinels find one process at both addresses.
+    fn is_same_server(&self, other: &Self) -> bool {
+        self.run_id.is_some() && self.run_id == other.run_id && Rule::AliasIsNoRival.applies()
+    }
+
+    fn is_beaten_by(&self, other: &Self) -> bool {
+        other.rank() > self.rank() && !self.is_same_server(other)
     }
 }
 
@@ -152,17 +165,27 @@ impl Votes {
 
 /// Ranking servers.
 impl Votes {
-    /// Whether a connection may use this server, after it has tried the `failed` ones in vain.
-    pub(super) fn permit(&self, server: &Address, failed: &[Address]) -> bool {
+    /// Whether a connection may use this server, after it has confirmed this `run_id` and tried the `failed` ones in vain.
+    pub(super) fn permit(&self, server: &Address, run_id: Option<&str>, failed: &[Address]) -> bool {
         let may_skip = |better: &Address| failed.contains(better) && Rule::FallsBack.applies();
-        self.eligible().iter().any(|it| it.server == *server) && self.better_than(server).iter().all(may_skip)
+        self.eligible().iter().any(|it| it.server == *server)
+            && self.run_id_to_confirm(server).is_none_or(|needed| run_id == Some(&needed))
+            && self.better_than(server).iter().all(may_skip)
+    }
+
+    /// The server's run id, if this is an *alias*: another address of a server that ranks higher.
+    pub(super) fn run_id_to_confirm(&self, server: &Address) -> Option<String> {
+        let all = self.candidates();
+        let own = all.iter().find(|it| it.server == *server)?;
+        let is_alias = all.iter().any(|other| other.rank() > own.rank() && other.is_same_server(own));
+        own.run_id.clone().filter(|_| is_alias && Rule::AliasIsConfirmed.applies())
     }
 
     /// All servers that have votes, the best first. Equal ones are in the order of their Sentinels.
     pub(in crate::redis) fn candidates(&self) -> Vec<PrimaryCandidate> {
         let mut candidates = Vec::<PrimaryCandidate>::new();
         for (number, voter) in self.voters.iter().enumerate() {
-            let Some(Vote { server, epoch }) = &voter.vote else { continue };
+            let Some(Vote { server, epoch, .. }) = &voter.vote else { continue };
             if let Some(candidate) = candidates.iter_mut().find(|it| it.server == *server) {
                 candidate.epoch = candidate.epoch.max(*epoch);
                 candidate.sentinels.push(number);
@@ -171,6 +194,7 @@ impl Votes {
                     server: server.clone(),
                     epoch: *epoch,
                     sentinels: vec![number],
+                    run_id: self.run_id_at(server),
                 });
             }
         }
@@ -178,11 +202,19 @@ impl Votes {
         candidates
     }
 
+    fn run_id_at(&self, server: &Address) -> Option<String> {
+        let ids = self.voters.iter().filter_map(|voter| {
+            let vote = voter.vote.as_ref().filter(|vote| vote.server == *server)?;
+            Some((voter.updated_at, vote.run_id.as_ref()?))
+        });
+        ids.max().map(|(_, id)| id.clone())
+    }
+
     /// The candidates that are not outvoted, the best first.
     pub(super) fn eligible(&self) -> Vec<PrimaryCandidate> {
         let all = self.candidates();
         let is_outvoted = |candidate: &PrimaryCandidate| {
-            let better = all.iter().filter(|other| other.rank() > candidate.rank());
+            let better = all.iter().filter(|other| candidate.is_beaten_by(other));
             let against: usize = better.map(|other| other.sentinels.len()).sum();
             against > candidate.sentinels.len() && Rule::OutvotedIsBarred.applies()
         };
@@ -192,14 +224,16 @@ impl Votes {
     /// The eligible servers that outrank this one.
     pub(super) fn better_than(&self, server: &Address) -> Vec<Address> {
         let eligible = self.eligible();
-        let rank = eligible.iter().find(|it| it.server == *server).map(PrimaryCandidate::rank);
-        eligible.into_iter().filter(|other| Some(other.rank()) > rank).map(|other| other.server).collect()
+        let own = eligible.iter().find(|it| it.server == *server);
+        let better = eligible.iter().filter(|other| own.is_none_or(|own| own.is_beaten_by(other)));
+        better.map(|other| other.server.clone()).collect()
     }
 
     /// Whether a Sentinel that answers names another server than the best. One that died with the old primary does not count.
     pub(in crate::redis) fn disagree(&self) -> bool {
-        let mut dissenters = self.candidates().into_iter().skip(1).flat_map(|it| it.sentinels);
-        dissenters.any(|number| !self.voters[number].has_failed)
+        let all = self.candidates();
+        let rivals = all.iter().skip(1).filter(|it| !it.is_same_server(&all[0]));
+        rivals.flat_map(|it| &it.sentinels).any(|number| !self.voters[*number].has_failed)
     }
 
     pub(super) fn of(&self, sentinel: usize) -> Option<&Vote> {
@@ -310,7 +344,11 @@ mod tests {
         let now = Instant::from_millis(0);
         let mut votes = Votes::new(3);
         for (sentinel, port) in [1, 2, 2].into_iter().enumerate() {
-            let vote = Vote { server: Address::Tcp { host: "redis".to_owned(), port }, epoch: port.into() };
+            let vote = Vote {
+                server: Address::Tcp { host: "redis".to_owned(), port },
+                epoch: port.into(),
+                run_id: None,
+            };
             votes.record(sentinel, PollResult::Named { vote, is_same_connection: false }, now);
         }
         assert!(votes.disagree());

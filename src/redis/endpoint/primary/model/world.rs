@@ -40,7 +40,7 @@ pub(super) struct ModelSentinel {
     pub(super) names: Named,
     pub(super) health: Health,
     pub(super) round_trip: u64,
-    /// Whether its ACL hides the epoch.
+    /// Whether its ACL hides the epoch, and with it the run id.
     pub(super) hides_epoch: bool,
     restarts: u32,
 }
@@ -50,6 +50,10 @@ pub(super) struct Site {
     pub(super) now: u64,
     pub(super) call_limit: u64,
     pub(super) servers: [Health; SERVERS],
+    /// The server that the Sentinels find at each address. Usually it is the one with the same number.
+    pub(super) sentinels_find: [usize; SERVERS],
+    /// The same for the clients.
+    pub(super) clients_find: [usize; SERVERS],
     pub(super) sentinels: Vec<ModelSentinel>,
 }
 
@@ -95,6 +99,8 @@ struct Searching {
     end: u64,
     /// The last server that it was told to connect to.
     server: usize,
+    /// The id that this server must have.
+    run_id: Option<String>,
     /// Set while it connects.
     connects_until: Option<u64>,
 }
@@ -117,10 +123,16 @@ impl ModelSentinel {
 
 impl World {
     pub(super) fn new(sentinels: Vec<ModelSentinel>) -> Self {
-        Self {
-            site: Site { now: 0, call_limit: LIMIT, servers: [Health::Up; SERVERS], sentinels },
-            clients: Vec::new(),
-        }
+        let own = std::array::from_fn(|number| number);
+        let site = Site {
+            now: 0,
+            call_limit: LIMIT,
+            servers: [Health::Up; SERVERS],
+            sentinels_find: own,
+            clients_find: own,
+            sentinels,
+        };
+        Self { site, clients: Vec::new() }
     }
 
     pub(super) fn start_client(&mut self, cut_off: u8) {
@@ -141,7 +153,7 @@ impl World {
             self.site.now += TICK;
             for client in &mut self.clients {
                 client.tick(&self.site);
-                client.check_votes().map_err(|broken| format!("{broken}, in {:?}", self.site))?;
+                client.check_votes(&self.site).map_err(|broken| format!("{broken}, in {:?}", self.site))?;
             }
         }
         Ok(())
@@ -197,7 +209,11 @@ impl ModelClient {
                 let (server, epoch) = sentinel.answer();
                 let is_same_connection = self.pollers[number].connected_to == Some(sentinel.restarts);
                 self.hear(number, (server, epoch), site.now);
-                PollResult::Named { vote: Vote { server: address(server), epoch }, is_same_connection }
+                let run_id = (!sentinel.hides_epoch).then(|| site.sentinels_find[server].to_string());
+                PollResult::Named {
+                    vote: Vote { server: address(server), epoch, run_id },
+                    is_same_connection,
+                }
             }
             Health::Stalled => PollResult::TimedOut,
             Health::Dead => PollResult::Refused,
@@ -248,16 +264,21 @@ impl ModelClient {
                     search,
                     end: site.now + site.call_limit,
                     server: 0,
+                    run_id: None,
                     connects_until: None,
                 });
                 self.advance(link, site);
             }
-            Link::Searching(Searching { search, end, server, connects_until }) => {
+            Link::Searching(Searching { search, end, server, run_id, connects_until }) => {
                 if let Some(until) = *connects_until {
+                    let is_right =
+                        run_id.as_ref().is_none_or(|id| *id == site.clients_find[*server].to_string());
                     match site.servers[*server] {
-                        Health::Up => search.connected(address(*server), link, Duration::ZERO, now),
+                        Health::Up if is_right => {
+                            search.connected(address(*server), link, Duration::ZERO, now)
+                        }
                         Health::Stalled if site.now < until => return,
-                        Health::Stalled | Health::Dead => search.failed(address(*server)),
+                        _ => search.failed(address(*server)),
                     }
                     *connects_until = None;
                 }
@@ -268,7 +289,8 @@ impl ModelClient {
                         }
                     }
                     SearchStep::AwaitFirstVote | SearchStep::AwaitOthers { .. } => {}
-                    SearchStep::Connect { server: next, parts } => {
+                    SearchStep::Connect { server: next, parts, run_id: needed } => {
+                        *run_id = needed;
                         *server = number_of(&next);
                         *connects_until = Some(site.now + end.saturating_sub(site.now) / parts as u64);
                     }
@@ -292,13 +314,19 @@ impl ModelClient {
         }
     }
 
-    fn check_votes(&self) -> Verdict {
+    fn check_votes(&self, site: &Site) -> Verdict {
         // Nobody knows what such a Sentinel would name now. The set-ups check those cases against the true primary.
         if self.pollers.iter().any(|it| it.heard.is_some() && it.is_overtaken && it.connected_to.is_none()) {
             return Ok(());
         }
         let votes = Vec::from_iter(self.pollers.iter().filter_map(|poller| Some(poller.heard?.0)));
-        match self.servers().into_iter().flatten().find(|server| is_outvoted(*server, &votes)) {
+        // An outvoted address may still lead to a server that is not.
+        let by_server =
+            Vec::from_iter(votes.iter().map(|&(address, epoch)| (site.sentinels_find[address], epoch)));
+        let is_wrong = |address: &usize| {
+            is_outvoted(*address, &votes) && is_outvoted(site.clients_find[*address], &by_server)
+        };
+        match self.servers().into_iter().flatten().find(is_wrong) {
             Some(server) => Err(format!("a client uses the outvoted server {server} against {votes:?}")),
             None => Ok(()),
         }
