@@ -222,6 +222,11 @@ impl Instance {
         queue.store.client_connection(&self.exiting, self.settings.call_limit, self.settings.max_connections)
     }
 
+    /// Whether the user wants to be called for a task that has failed for good.
+    pub(super) fn has_failure_callback(&self) -> bool {
+        self.failed_task_callback.is_some() || self.hooks.dead_letter.is_some()
+    }
+
     /// Reports an error, unless this stop signal is set: then the stop has caused it.
     pub(crate) fn report_unless(&self, stop: &StopSignal, error: Error) {
         if !stop.is_set() {

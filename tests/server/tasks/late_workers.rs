@@ -4,7 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
-use harness::{CAP, Gate, Proxy, eventually, wait_until};
+use harness::{CAP, Gate, Proxy, Server, eventually, wait_until};
 use taskrunner::runner::{Builder, Context, Retry, Task, TaskResult, TaskRunner};
 
 use super::{QueueFixture, RECLAIM, Remaining, noting};
@@ -38,6 +38,12 @@ fn cut_off(proxy: &Proxy) {
     proxy.reset_all();
 }
 
+fn finish_elsewhere(fixture: &QueueFixture) {
+    let (succeed, _runs) = noting::<()>();
+    let _other = fixture.reclaiming_builder().task(job(), succeed).start().expect("it starts");
+    wait_until(|| fixture.remaining() == Remaining::NONE);
+}
+
 /// The run is in the metrics just before the worker settles it. Reading those takes a call, so Redis must not hang.
 fn wait_until_the_run_has_failed(runner: &TaskRunner) {
     let counts_it = |line: &str| line.contains(r#"outcome="failed""#) && line.ends_with(" 1");
@@ -55,9 +61,7 @@ fn no_callback_is_called_for_a_task_that_another_instance_has_finished() -> Task
 
     gate.hold(|| {
         cut_off(&proxy);
-        let (succeed, _runs) = noting::<()>();
-        let _other = fixture.reclaiming_builder().task(job(), succeed).start().expect("it starts");
-        wait_until(|| fixture.remaining() == Remaining::NONE);
+        finish_elsewhere(&fixture);
     });
     wait_until_the_run_has_failed(&late);
     proxy.refuse(false);
@@ -121,6 +125,48 @@ fn a_task_that_redis_has_forgotten_gets_its_callbacks() -> TaskResult {
     wait_until(|| outage.calls.len() == 2);
     outage.late.stop(CAP)?;
     outage.assert_one_call_of_each();
+    Ok(())
+}
+
+#[test]
+fn a_task_that_a_new_server_lacks_gets_its_callbacks_although_the_queue_is_busy() -> TaskResult {
+    let outage = Outage::new(cut_off, |builder| builder);
+    wait_until_the_run_has_failed(&outage.late);
+
+    // Another instance works off a later task there, so ours looks finished.
+    let new = Server::start();
+    let (succeed, runs) = noting::<()>();
+    let other = TaskRunner::builder(new.url(), outage.fixture.group.as_str()).queue(outage.fixture.queue());
+    let other = other.task(job(), succeed).start()?;
+    job().dispatch(other.client(), &())?;
+    runs.recv_timeout(CAP)?;
+    other.stop(CAP)?;
+
+    outage.proxy.retarget(new.address());
+    outage.proxy.refuse(false);
+    wait_until(|| outage.calls.len() == 2);
+    outage.late.stop(CAP)?;
+    outage.assert_one_call_of_each();
+    Ok(())
+}
+
+#[test]
+fn without_the_right_to_info_a_broken_connection_counts_as_a_new_server() -> TaskResult {
+    let (fixture, gate) = (QueueFixture::new("late"), Gate::new());
+    fixture.server.command(&["ACL", "SETUSER", "default", "-info"]);
+    let proxy = Proxy::to(&fixture.server);
+    let (late, calls) = start_failing(behind(&proxy, &fixture), &gate);
+    job().dispatch(&fixture.client().connect()?, &())?;
+    gate.hold(|| {
+        cut_off(&proxy);
+        finish_elsewhere(&fixture);
+    });
+    wait_until_the_run_has_failed(&late);
+    proxy.refuse(false);
+    wait_until(|| calls.len() == 2);
+
+    late.stop(CAP)?;
+    assert!(fixture.dead_letters().is_empty());
     Ok(())
 }
 

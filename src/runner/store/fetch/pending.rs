@@ -31,6 +31,7 @@ const READ_CLAIMED: Script = script!("fetch/read_claimed");
 const COUNT_DELIVERY: Script = script!("fetch/count_delivery");
 const UNCOUNT_DELIVERIES: Script = script!("fetch/uncount_deliveries");
 const HEARTBEAT: Script = script!("fetch/heartbeat");
+const RUN_ID: Script = script!("fetch/run_id");
 const RETURN_ENTRIES: Script = script!("fetch/return_entries");
 
 /// The most entries that one call of this module may name.
@@ -199,6 +200,12 @@ impl PendingStore<'_> {
         let values = list(reply).filter(|values| values.len() == count).ok_or_else(malformed)?;
         let holdings: Option<_> = values.iter().map(Holding::parse).collect();
         Ok(WithCancelled { reply: holdings.ok_or_else(malformed)?, cancelled })
+    }
+
+    /// The id of the process that serves the stream, if the user may ask for it.
+    pub(crate) fn server_run_id(&mut self) -> Result<Option<String>, CallError> {
+        let stream = &self.session.keys.stream;
+        self.session.query(stream, &RUN_ID.eval(&[stream]))
     }
 
     /// Claims entries that are idle, were handed back, or wait for an instance that knows one of these tasks. It does not

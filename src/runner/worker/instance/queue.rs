@@ -13,6 +13,7 @@ use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::QueueStore;
 use crate::runner::worker::holding::cap::WorkerCap;
 use crate::runner::worker::holding::custody::Custody;
+use crate::runner::worker::holding::server::KnownServer;
 use crate::runner::worker::intake::state::QueueIntake;
 use crate::runner::worker::settling::inbox::SettlerInbox;
 use crate::runner::worker::settling::settlement::Settlement;
@@ -33,6 +34,7 @@ pub(crate) struct QueueState {
     /// The entries that this instance holds.
     pub(crate) fetched: FetchedBatches,
     pub(crate) custody: Custody,
+    pub(crate) server: KnownServer,
     pub(crate) cap: Option<Arc<WorkerCap>>,
     pub(crate) settler: SettlerInbox,
     pub(crate) upkeep: QueueUpkeep,
@@ -52,6 +54,7 @@ impl QueueState {
             intake: QueueIntake::new(Arc::clone(&store), wakeups.clone(), batch),
             fetched: FetchedBatches::default(),
             custody: Custody::default(),
+            server: KnownServer::default(),
             cap: store.options.max_workers.map(WorkerCap::new),
             settler: SettlerInbox::new(settlements),
             upkeep: QueueUpkeep::new(),

@@ -333,6 +333,9 @@ impl<'a> Fetcher<'a> {
         let interruptions = queues[0].store.interruptions();
         for queue in queues {
             recover(instance, queue, connection)?;
+            if instance.has_failure_callback() {
+                queue.server.refresh(&queue.store, connection)?;
+            }
         }
         // A stop would otherwise have to wait for this call.
         if instance.stopping.is_set() {

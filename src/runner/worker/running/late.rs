@@ -3,6 +3,7 @@
 //! A worker that was frozen or cut off for the reclaim delay may have lost its task to another instance, where it may have
 //! succeeded. The server refuses that worker's writes, but cannot stop its callbacks. So the worker asks first.
 
+use std::fmt::Display;
 use std::time::Duration;
 
 use super::held_task::HeldTask;
@@ -10,6 +11,7 @@ use crate::base::log;
 use crate::runner::error::Error;
 use crate::runner::model::FailureKind;
 use crate::runner::worker::holding::confirm::confirm_batch;
+use crate::runner::worker::instance::Instance;
 
 /// How long one question may take, so that a stop is noticed soon. A slower server's answer comes with the regular heartbeat.
 const QUESTION_LIMIT: Duration = Duration::from_millis(500);
@@ -22,14 +24,29 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 pub(super) fn has_lost(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) -> bool {
     let HeldTask { instance, fetched, .. } = task;
     let is_lost = || fetched.batch.is_lost(fetched.index);
-    let has_callback = instance.failed_task_callback.is_some() || instance.hooks.dead_letter.is_some();
+    let has_callback = instance.has_failure_callback();
     if is_lost() || !has_callback || !fetched.batch.may_be_taken_over() || !task.is_given_up_by(kind, error) {
         return is_lost();
     }
 
     await_confirmation(task);
     // A foreign task was not taken over, but forgotten by the server. The callbacks may be its last trace.
-    is_lost() && !fetched.is_foreign()
+    is_lost() && !fetched.is_foreign() && !may_be_forgotten(task)
+}
+
+/// Whether the server may have restarted or failed over since the task began. In a busy queue, a task that it has forgotten
+/// looks taken over.
+fn may_be_forgotten(task: &HeldTask<'_>) -> bool {
+    let HeldTask { instance, queue, fetched, .. } = task;
+    let Some(run) = fetched.run() else { return false };
+    let mut connection = queue.store.connection(&instance.exiting, question_limit(instance));
+    let cause = match queue.server.ask(&queue.store, &mut connection) {
+        Ok(since) if since <= run.began => return false,
+        Ok(_) => "Redis has restarted or failed over, or the user lacks +info to rule that out".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    warn_of_doubt(task, &cause);
+    true
 }
 
 /// Waits until the server has said whether this instance still holds the task.
@@ -38,16 +55,22 @@ pub(super) fn has_lost(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error
 /// since leaving it to another instance would run it again.
 fn await_confirmation(task: &HeldTask<'_>) {
     let HeldTask { instance, queue, fetched, .. } = task;
-    let limit = QUESTION_LIMIT.min(instance.settings.call_limit);
+    let limit = question_limit(instance);
     while !task.is_cancelled() && !fetched.batch.is_lost(fetched.index) && !queue.is_confirmed(&fetched.batch)
     {
         // The heartbeats fail in the same way, and report that.
         let Err(error) = confirm_batch(instance, queue, &fetched.batch, limit) else { return };
         if !error.may_pass() || instance.interrupting.wait(RETRY_PAUSE) {
-            let id = task.full_id();
-            return log::warn!(
-                "the failed task {id} is given up, although another instance may have taken it over: {error}"
-            );
+            return warn_of_doubt(task, &error);
         }
     }
+}
+
+fn question_limit(instance: &Instance) -> Duration {
+    QUESTION_LIMIT.min(instance.settings.call_limit)
+}
+
+fn warn_of_doubt(task: &HeldTask<'_>, cause: &dyn Display) {
+    let id = task.full_id();
+    log::warn!("the failed task {id} is given up, although another instance may have taken it over: {cause}");
 }
