@@ -72,7 +72,7 @@ impl Handshake<'_> {
             reply => redis::from_redis_value::<String>(reply).unwrap_or_default(),
         };
         if info.lines().filter_map(|line| line.strip_prefix("run_id:")).any(|id| id != expected) {
-            let what = "is another server than the one that the Sentinels see at this address, or has just restarted";
+            let what = "has just restarted, or is not the server that the Sentinels see at this address";
             return Err(self.error(ErrorClass::Transient, what));
         }
         Ok(self.stream)

@@ -55,7 +55,8 @@ impl Connector {
                 SearchStep::AwaitFirstVote => wait.for_first_vote(search.asked_at())?,
                 SearchStep::AwaitOthers { until } => wait.until(until)?,
                 SearchStep::Connect { server, parts, run_id } => {
-                    match self.connect_to_primary(&server, run_id.as_deref(), parts, deadline) {
+                    let result = self.connect_to(&server, parts, deadline);
+                    match result.and_then(|new| self.confirm(new, run_id, &deadline.share(parts))) {
                         Ok(mut new) => {
                             search.connected(server, new.stream.closer(), new.round_trip, Instant::now());
                             connected = Some(new);
@@ -93,20 +94,17 @@ impl Connector {
         }
     }
 
-    /// Connects to a server, which must have this `run_id` if one is given.
-    fn connect_to_primary(
+    /// Makes sure that the server has this run id, if one is given.
+    fn confirm(
         &self,
-        address: &Address,
-        run_id: Option<&str>,
-        parts: usize,
+        new: Connected,
+        run_id: Option<String>,
         deadline: &Deadline,
     ) -> Result<Connected, CallError> {
-        let connected = self.connect_to(address, parts, deadline)?;
-        let Some(run_id) = run_id else { return Ok(connected) };
-        let server = Server { address: address.clone(), ..self.endpoint.server.clone() };
-        let stream =
-            self.handshake(&server, connected.stream, &deadline.share(parts)).expect_run_id(run_id)?;
-        Ok(Connected { stream, ..connected })
+        let Some(run_id) = run_id else { return Ok(new) };
+        let server = Server { address: new.address.clone(), ..self.endpoint.server.clone() };
+        let stream = self.handshake(&server, new.stream, deadline).expect_run_id(&run_id)?;
+        Ok(Connected { stream, ..new })
     }
 
     /// Starts the thread that ends fallbacks. A call could not do that: it would have to wait for a server that hangs.
@@ -115,8 +113,12 @@ impl Connector {
         let sentinels = Arc::clone(sentinels);
         Poller::start(PROBE_PAUSE, move |end| {
             let mut pause = PROBE_PAUSE;
-            for server in sentinels.servers_to_probe() {
-                match connector.probe(&server, &end.at_most(PROBE_LIMIT)) {
+            for (run_id, server) in sentinels.servers_to_probe() {
+                let deadline = end.at_most(PROBE_LIMIT);
+                match connector
+                    .probe(&server, &deadline)
+                    .and_then(|new| connector.confirm(new, run_id, &deadline))
+                {
                     Ok(_) => sentinels.note_working(&server),
                     Err(error) => {
                         log::debug!("the fallback goes on: {error}");

@@ -22,9 +22,10 @@ use crate::base::Instant;
 enum Rule {
     /// A server is never used while more Sentinels name better ones.
     OutvotedIsBarred,
-    /// Addresses with the same run id do not outvote each other, since a client may reach only one of them.
-    AliasIsNoRival,
-    /// A connection to the worse of those must confirm that id. An address such as 127.0.0.1 can lead it elsewhere.
+    /// Another address of a better server, known by its run id, is an *alias*. That server's votes do not count against it,
+    /// since a client may reach only the alias.
+    AliasIsNotOutvoted,
+    /// A connection to an alias must confirm the run id. An address such as 127.0.0.1 can lead it elsewhere.
     AliasIsConfirmed,
     /// Any other server may be used once the better ones have failed. That is a *fallback*.
     FallsBack,

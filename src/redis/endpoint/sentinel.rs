@@ -18,7 +18,9 @@ use crate::redis::wire::stream::Closer;
 /// How long a Sentinel fails or disagrees before the log names it. A restart or a failover takes less.
 const WARN_AFTER: Duration = Duration::from_secs(10);
 
-const DISAGREEMENT_ADVICE: &str = "unless a failover is under way, point the outdated Sentinel and its server at the real primary, or shut both down and update the URL";
+const DISAGREEMENT_ADVICE: &str = "unless a failover is under way or these are addresses of one server, point the outdated Sentinel and its server at the real primary, or shut both down and update the URL";
+
+const ALIAS_ADVICE: &str = "let them all monitor one address that every client can reach";
 
 /// The Sentinels that watch one primary. All connections of one endpoint share them.
 #[derive(Debug)]
@@ -161,16 +163,18 @@ impl Sentinels {
         }
         match disagreement_news {
             None => {}
-            Some(TroubleNews::Lasts) => log::warn!("{}; {DISAGREEMENT_ADVICE}", self.describe_votes()),
+            Some(TroubleNews::Lasts) => log::warn!("{}", self.disagreement()),
             Some(TroubleNews::HasEnded) => {
                 log::info!("the Sentinels that answer agree on the primary {name:?} again");
             }
         }
     }
 
-    /// The better servers that fallbacks have passed over.
-    pub(in crate::redis) fn servers_to_probe(&self) -> Vec<Address> {
-        self.answers().choice.servers_to_probe()
+    /// The better servers that fallbacks have passed over, each with the run id that it must have.
+    pub(in crate::redis) fn servers_to_probe(&self) -> Vec<(Option<String>, Address)> {
+        let choice = &self.answers().choice;
+        let servers = choice.servers_to_probe().into_iter();
+        servers.map(|server| (choice.votes().run_id_to_confirm(&server), server)).collect()
     }
 
     /// Closes the fallbacks that have passed this server over.
@@ -252,7 +256,7 @@ impl Sentinels {
         let was_falling_back = mem::replace(&mut self.answers().is_falling_back, cause.is_some());
         if !was_falling_back && let Some(cause) = cause {
             log::warn!(
-                "falling back to {server} until a server with a newer epoch works ({cause}); what is written meanwhile may be lost; {}",
+                "falling back to {server} until a better server works ({cause}); what is written meanwhile may be lost; {}",
                 self.describe_votes()
             );
         }
@@ -298,13 +302,22 @@ impl Sentinels {
         drop(answers);
 
         if self.disagree() {
-            warnings.push(format!("{}; {DISAGREEMENT_ADVICE}", self.describe_votes()));
+            warnings.push(self.disagreement());
         }
         warnings
     }
 
     fn disagree(&self) -> bool {
         self.answers().choice.votes().disagree()
+    }
+
+    fn disagreement(&self) -> String {
+        let is_one_server = is_one_server(&self.answers().choice.votes().candidates());
+        format!(
+            "{}; {}",
+            self.describe_votes(),
+            if is_one_server { ALIAS_ADVICE } else { DISAGREEMENT_ADVICE }
+        )
     }
 
     fn describe_votes(&self) -> String {
@@ -317,7 +330,9 @@ impl Sentinels {
         let votes = self.answers().choice.votes().clone();
         let candidates = votes.candidates();
         let mut text = Vec::from_iter(candidates.iter().map(describe)).join(", but ");
-        if let [best, next, ..] = &candidates[..] {
+        if is_one_server(&candidates) {
+            text += "; they see one server at these addresses";
+        } else if let [best, next, ..] = &candidates[..] {
             text += &match best.rank() > next.rank() {
                 true => format!("; {} ranks highest", best.server),
                 false => "; the first two rank the same, so each can have its own leader".to_owned(),
@@ -354,6 +369,11 @@ impl Trouble {
             _ => None,
         }
     }
+}
+
+/// Whether there are several addresses, and the Sentinels report one run id for all of them.
+fn is_one_server(candidates: &[PrimaryCandidate]) -> bool {
+    candidates.len() > 1 && candidates.iter().all(|other| candidates[0].shared_run_id(other).is_some())
 }
 
 fn is_refusal(error: &CallError) -> bool {

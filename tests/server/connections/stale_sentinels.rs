@@ -256,7 +256,8 @@ fn a_client_refuses_an_address_that_leads_it_to_another_server_than_its_sentinel
     // The Sentinel keeps its open connection to the primary.
     let other = Server::with(&ARGS);
     site.alias.retarget(other.address());
-    site.dispatch().expect_err("it reaches only the other server");
+    let error = site.dispatch().expect_err("it reaches only the other server").to_string();
+    assert!(error.contains("they see one server at these addresses"), "{error}");
     assert_eq!(other.command(&["KEYS", "*"]).list(), []);
 }
 

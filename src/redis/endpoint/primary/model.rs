@@ -73,7 +73,7 @@ fn each_set_up_gets_its_server() {
 fn the_model_fails_without_any_one_rule() {
     let cases: [(&[Rule], Story); 11] = [
         (&[Rule::OutvotedIsBarred], random_faults),
-        (&[Rule::AliasIsNoRival], only_an_alias_is_reachable),
+        (&[Rule::AliasIsNotOutvoted], only_an_alias_is_reachable),
         (&[Rule::AliasIsConfirmed], an_alias_leads_elsewhere),
         (&[Rule::FallsBack], random_faults),
         (&[Rule::FallbackEnds], one_against_one),
@@ -370,7 +370,10 @@ fn only_an_alias_is_reachable(rng: &mut StdRng) -> Verdict {
     world.site.clients_find[ALIAS] = REAL;
     world.site.servers[REAL] = if rng.random() { Stalled } else { Dead };
     settles_on(ALIAS, &mut world)?;
-    (0..30).try_for_each(|_| all_use_within(TICK, ALIAS, &mut world))
+    (0..30).try_for_each(|_| all_use_within(TICK, ALIAS, &mut world))?;
+    // It is a fallback like any other.
+    world.site.servers[REAL] = Up;
+    settles_on(REAL, &mut world)
 }
 
 fn an_alias_leads_elsewhere(rng: &mut StdRng) -> Verdict {
@@ -386,8 +389,14 @@ fn an_alias_leads_elsewhere(rng: &mut StdRng) -> Verdict {
 fn an_alias_is_heard_first(rng: &mut StdRng) -> Verdict {
     let mut world = beside_an_alias(rng);
     each(&mut world, |sentinel| sentinel.health = if sentinel.names.0 == ALIAS { Up } else { Dead });
+    world.site.servers[REAL] = Dead;
     settles_on(ALIAS, &mut world)?;
-    each(&mut world, |sentinel| sentinel.health = Up);
+    // One against one, and then the rest.
+    for number in 0..world.site.sentinels.len() {
+        world.site.sentinels[number].health = Up;
+        world.run(SETTLES_IN)?;
+    }
+    world.site.servers[REAL] = Up;
     settles_on(REAL, &mut world)
 }
 

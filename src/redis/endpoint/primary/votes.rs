@@ -44,8 +44,8 @@ pub(in crate::redis) struct PrimaryCandidate {
     pub(in crate::redis) epoch: u64,
     /// The numbers of the Sentinels that name it.
     pub(in crate::redis) sentinels: Vec<usize>,
-    /// From the latest of its votes that has one.
-    run_id: Option<String>,
+    /// Those of its votes. They differ for some seconds after a restart.
+    run_ids: Vec<String>,
 }
 
 /// The answers of all Sentinels.
@@ -88,13 +88,9 @@ impl PrimaryCandidate {
         (self.epoch, self.sentinels.len())
     }
 
-    /// Whether the Sentinels find one process at both addresses.
-    fn is_same_server(&self, other: &Self) -> bool {
-        self.run_id.is_some() && self.run_id == other.run_id && Rule::AliasIsNoRival.applies()
-    }
-
-    fn is_beaten_by(&self, other: &Self) -> bool {
-        other.rank() > self.rank() && !self.is_same_server(other)
+    /// The run id that Sentinels report for both addresses.
+    pub(in crate::redis) fn shared_run_id(&self, other: &Self) -> Option<&String> {
+        self.run_ids.iter().find(|id| other.run_ids.contains(id) && Rule::AliasIsNotOutvoted.applies())
     }
 }
 
@@ -173,28 +169,32 @@ impl Votes {
             && self.better_than(server).iter().all(may_skip)
     }
 
-    /// The server's run id, if this is an *alias*: another address of a server that ranks higher.
-    pub(super) fn run_id_to_confirm(&self, server: &Address) -> Option<String> {
+    /// The run id that a connection must find at this address, if it is an alias.
+    pub(in crate::redis) fn run_id_to_confirm(&self, server: &Address) -> Option<String> {
         let all = self.candidates();
         let own = all.iter().find(|it| it.server == *server)?;
-        let is_alias = all.iter().any(|other| other.rank() > own.rank() && other.is_same_server(own));
-        own.run_id.clone().filter(|_| is_alias && Rule::AliasIsConfirmed.applies())
+        let mut better = all.iter().filter(|other| other.rank() > own.rank());
+        better
+            .find_map(|other| own.shared_run_id(other))
+            .filter(|_| Rule::AliasIsConfirmed.applies())
+            .cloned()
     }
 
     /// All servers that have votes, the best first. Equal ones are in the order of their Sentinels.
     pub(in crate::redis) fn candidates(&self) -> Vec<PrimaryCandidate> {
         let mut candidates = Vec::<PrimaryCandidate>::new();
         for (number, voter) in self.voters.iter().enumerate() {
-            let Some(Vote { server, epoch, .. }) = &voter.vote else { continue };
+            let Some(Vote { server, epoch, run_id }) = &voter.vote else { continue };
             if let Some(candidate) = candidates.iter_mut().find(|it| it.server == *server) {
                 candidate.epoch = candidate.epoch.max(*epoch);
                 candidate.sentinels.push(number);
+                candidate.run_ids.extend(run_id.clone());
             } else {
                 candidates.push(PrimaryCandidate {
                     server: server.clone(),
                     epoch: *epoch,
                     sentinels: vec![number],
-                    run_id: self.run_id_at(server),
+                    run_ids: Vec::from_iter(run_id.clone()),
                 });
             }
         }
@@ -202,20 +202,13 @@ impl Votes {
         candidates
     }
 
-    fn run_id_at(&self, server: &Address) -> Option<String> {
-        let ids = self.voters.iter().filter_map(|voter| {
-            let vote = voter.vote.as_ref().filter(|vote| vote.server == *server)?;
-            Some((voter.updated_at, vote.run_id.as_ref()?))
-        });
-        ids.max().map(|(_, id)| id.clone())
-    }
-
     /// The candidates that are not outvoted, the best first.
     pub(super) fn eligible(&self) -> Vec<PrimaryCandidate> {
         let all = self.candidates();
         let is_outvoted = |candidate: &PrimaryCandidate| {
-            let better = all.iter().filter(|other| candidate.is_beaten_by(other));
-            let against: usize = better.map(|other| other.sentinels.len()).sum();
+            let better = all.iter().filter(|other| other.rank() > candidate.rank());
+            let rivals = better.filter(|other| candidate.shared_run_id(other).is_none());
+            let against: usize = rivals.map(|other| other.sentinels.len()).sum();
             against > candidate.sentinels.len() && Rule::OutvotedIsBarred.applies()
         };
         all.iter().filter(|candidate| !is_outvoted(candidate)).cloned().collect()
@@ -224,16 +217,14 @@ impl Votes {
     /// The eligible servers that outrank this one.
     pub(super) fn better_than(&self, server: &Address) -> Vec<Address> {
         let eligible = self.eligible();
-        let own = eligible.iter().find(|it| it.server == *server);
-        let better = eligible.iter().filter(|other| own.is_none_or(|own| own.is_beaten_by(other)));
-        better.map(|other| other.server.clone()).collect()
+        let rank = eligible.iter().find(|it| it.server == *server).map(PrimaryCandidate::rank);
+        eligible.into_iter().filter(|other| Some(other.rank()) > rank).map(|other| other.server).collect()
     }
 
     /// Whether a Sentinel that answers names another server than the best. One that died with the old primary does not count.
     pub(in crate::redis) fn disagree(&self) -> bool {
-        let all = self.candidates();
-        let rivals = all.iter().skip(1).filter(|it| !it.is_same_server(&all[0]));
-        rivals.flat_map(|it| &it.sentinels).any(|number| !self.voters[*number].has_failed)
+        let mut dissenters = self.candidates().into_iter().skip(1).flat_map(|it| it.sentinels);
+        dissenters.any(|number| !self.voters[number].has_failed)
     }
 
     pub(super) fn of(&self, sentinel: usize) -> Option<&Vote> {
