@@ -155,7 +155,8 @@ fn without_the_right_to_info_a_broken_connection_counts_as_a_new_server() -> Tas
     let (fixture, gate) = (QueueFixture::new("late"), Gate::new());
     fixture.server.command(&["ACL", "SETUSER", "default", "-info"]);
     let proxy = Proxy::to(&fixture.server);
-    let (late, calls) = start_failing(behind(&proxy, &fixture), &gate);
+    // With its only worker busy, no fetch is in flight when the connections break.
+    let (late, calls) = start_failing(behind(&proxy, &fixture).workers(1), &gate);
     job().dispatch(&fixture.client().connect()?, &())?;
     gate.hold(|| {
         cut_off(&proxy);

@@ -1,7 +1,7 @@
 -- Returns the id of the server's process, or nil if the user may not ask for it.
 -- KEYS: stream, which only selects the node of a cluster.
 
--- From Redis 7 on, asking first keeps a refusal out of the ACL log. The call fails if INFO is disabled.
+-- From Redis 7 on, asking first keeps a refusal out of the ACL log. `acl_check_cmd` throws if INFO is disabled.
 local asked, allowed = pcall(function() return redis.acl_check_cmd('INFO', 'server') end)
 if asked and not allowed then return false end
 

@@ -6,36 +6,40 @@
 use std::sync::Mutex;
 
 use crate::base::{Instant, locked};
-use crate::redis::{CallError, ErrorClass};
+use crate::redis::{CallError, ErrorClass, ErrorCode, Generation};
 use crate::runner::store::{BoundedConnection, QueueStore};
+use crate::runner::worker::instance::Instance;
+use crate::runner::worker::instance::queue::QueueState;
 
 /// Which server has a queue, and since when.
 #[derive(Default)]
 pub(crate) struct KnownServer(Mutex<Option<ServerSighting>>);
 
 struct ServerSighting {
-    /// `None` if the server does not tell it. Then each interruption may have led to another server.
+    /// `None` if the server does not tell it. Then each generation may have another server.
     run_id: Option<String>,
-    /// How many interruptions there had been at the last answer.
-    interruptions: u64,
+    /// That of the last answer.
+    generation: Generation,
     /// When this server first answered.
     since: Instant,
 }
 
-impl KnownServer {
-    /// Asks the server who it is, unless it has answered since the last interruption.
-    pub(crate) fn refresh(
-        &self,
-        store: &QueueStore,
-        connection: &mut BoundedConnection,
-    ) -> Result<(), CallError> {
-        let answered_after = locked(&self.0).as_ref().map(|last| last.interruptions);
-        if answered_after != Some(store.interruptions()) {
-            self.ask(store, connection)?;
-        }
-        Ok(())
+/// Makes sure that the server is known before it delivers entries, if a late worker will need that. It takes one round trip in
+/// each generation.
+pub(crate) fn identify_server(
+    instance: &Instance,
+    queue: &QueueState,
+    connection: &mut BoundedConnection,
+) -> Result<(), CallError> {
+    let is_known =
+        || locked(&queue.server.0).as_ref().is_some_and(|last| last.generation == queue.store.generation());
+    if instance.has_failure_callback() && !is_known() {
+        queue.server.ask(&queue.store, connection)?;
     }
+    Ok(())
+}
 
+impl KnownServer {
     /// Asks the server who it is, and returns since when it is known to have had the queue.
     pub(crate) fn ask(
         &self,
@@ -43,18 +47,24 @@ impl KnownServer {
         connection: &mut BoundedConnection,
     ) -> Result<Instant, CallError> {
         let run_id = match store.session(connection).pending().server_run_id() {
-            Err(error) if error.class() == ErrorClass::Permanent => None,
+            Err(error) if is_lasting(&error) => None,
             answer => answer?,
         };
-        let interruptions = store.interruptions();
+        let generation = store.generation();
         let is_same = |last: &ServerSighting| match run_id {
             Some(_) => last.run_id == run_id,
-            None => last.interruptions == interruptions,
+            None => last.generation == generation,
         };
 
         let mut known = locked(&self.0);
         let since = known.take().filter(is_same).map_or_else(Instant::now, |last| last.since);
-        *known = Some(ServerSighting { run_id, interruptions, since });
+        *known = Some(ServerSighting { run_id, generation, since });
         Ok(since)
     }
+}
+
+/// Whether asking again is useless. A proxy may refuse the script with any error, and that must not hold up the fetches.
+fn is_lasting(error: &CallError) -> bool {
+    error.class() == ErrorClass::Permanent
+        || matches!(error.code(), Some(ErrorCode::Generic | ErrorCode::Other))
 }

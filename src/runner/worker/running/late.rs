@@ -11,7 +11,6 @@ use crate::base::log;
 use crate::runner::error::Error;
 use crate::runner::model::FailureKind;
 use crate::runner::worker::holding::confirm::confirm_batch;
-use crate::runner::worker::instance::Instance;
 
 /// How long one question may take, so that a stop is noticed soon. A slower server's answer comes with the regular heartbeat.
 const QUESTION_LIMIT: Duration = Duration::from_millis(500);
@@ -39,11 +38,15 @@ pub(super) fn has_lost(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error
 fn may_be_forgotten(task: &HeldTask<'_>) -> bool {
     let HeldTask { instance, queue, fetched, .. } = task;
     let Some(run) = fetched.run() else { return false };
-    let mut connection = queue.store.connection(&instance.exiting, question_limit(instance));
-    let cause = match queue.server.ask(&queue.store, &mut connection) {
-        Ok(since) if since <= run.began => return false,
-        Ok(_) => "Redis has restarted or failed over, or the user lacks +info to rule that out".to_owned(),
-        Err(error) => error.to_string(),
+    let mut connection = queue.store.connection(&instance.interrupting, instance.settings.call_limit);
+    let cause = loop {
+        match queue.server.ask(&queue.store, &mut connection) {
+            Ok(since) if since <= run.began => return false,
+            Ok(_) => break "Redis may have restarted or failed over since it began".to_owned(),
+            Err(error) if instance.interrupting.wait(RETRY_PAUSE) => break error.to_string(),
+            // Only errors that may pass get here. The heartbeats fail in the same way, and report that.
+            Err(_) => {}
+        }
     };
     warn_of_doubt(task, &cause);
     true
@@ -55,7 +58,7 @@ fn may_be_forgotten(task: &HeldTask<'_>) -> bool {
 /// since leaving it to another instance would run it again.
 fn await_confirmation(task: &HeldTask<'_>) {
     let HeldTask { instance, queue, fetched, .. } = task;
-    let limit = question_limit(instance);
+    let limit = QUESTION_LIMIT.min(instance.settings.call_limit);
     while !task.is_cancelled() && !fetched.batch.is_lost(fetched.index) && !queue.is_confirmed(&fetched.batch)
     {
         // The heartbeats fail in the same way, and report that.
@@ -66,11 +69,9 @@ fn await_confirmation(task: &HeldTask<'_>) {
     }
 }
 
-fn question_limit(instance: &Instance) -> Duration {
-    QUESTION_LIMIT.min(instance.settings.call_limit)
-}
-
 fn warn_of_doubt(task: &HeldTask<'_>, cause: &dyn Display) {
     let id = task.full_id();
-    log::warn!("the failed task {id} is given up, although another instance may have taken it over: {cause}");
+    log::warn!(
+        "calling the callbacks for the failed task {id}, although another instance may have taken it over: {cause}"
+    );
 }
