@@ -6,7 +6,7 @@
 use std::sync::Mutex;
 
 use crate::base::{Instant, locked};
-use crate::redis::{CallError, ErrorClass, ErrorCode, Generation};
+use crate::redis::{CallError, ErrorClass, ErrorCode, Generation, Outcome};
 use crate::runner::store::{BoundedConnection, QueueStore};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
@@ -63,8 +63,8 @@ impl KnownServer {
     }
 }
 
-/// Whether asking again is useless. A proxy may refuse the script with any error, and that must not hold up the fetches.
+/// Whether the script was refused for good. A proxy may do that with any error, which must not hold up the fetches.
 fn is_lasting(error: &CallError) -> bool {
-    error.class() == ErrorClass::Permanent
-        || matches!(error.code(), Some(ErrorCode::Generic | ErrorCode::Other))
+    let is_unfamiliar = matches!(error.code(), Some(ErrorCode::Generic | ErrorCode::Other));
+    error.outcome() == Outcome::Refused && (error.class() == ErrorClass::Permanent || is_unfamiliar)
 }

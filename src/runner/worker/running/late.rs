@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::held_task::HeldTask;
 use crate::base::log;
+use crate::redis::ErrorClass;
 use crate::runner::error::Error;
 use crate::runner::model::FailureKind;
 use crate::runner::worker::holding::confirm::confirm_batch;
@@ -38,13 +39,22 @@ pub(super) fn has_lost(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error
 fn may_be_forgotten(task: &HeldTask<'_>) -> bool {
     let HeldTask { instance, queue, fetched, .. } = task;
     let Some(run) = fetched.run() else { return false };
-    let mut connection = queue.store.connection(&instance.interrupting, instance.settings.call_limit);
     let cause = loop {
+        let call_limit = instance.settings.call_limit;
+        let mut connection = match instance.interrupting.is_set() {
+            false => queue.store.connection(&instance.interrupting, call_limit),
+            // One short try is left.
+            true => queue.store.connection(&instance.exiting, QUESTION_LIMIT.min(call_limit)),
+        };
         match queue.server.ask(&queue.store, &mut connection) {
             Ok(since) if since <= run.began => return false,
             Ok(_) => break "Redis may have restarted or failed over since it began".to_owned(),
-            Err(error) if instance.interrupting.wait(RETRY_PAUSE) => break error.to_string(),
-            // Only errors that may pass get here. The heartbeats fail in the same way, and report that.
+            Err(error)
+                if error.class() == ErrorClass::Permanent || instance.interrupting.wait(RETRY_PAUSE) =>
+            {
+                break error.to_string();
+            }
+            // The heartbeats fail in the same way, and report that.
             Err(_) => {}
         }
     };
