@@ -15,7 +15,6 @@ pub(super) mod custody;
 pub(super) mod heartbeat;
 pub(crate) mod pool;
 pub(crate) mod returns;
-pub(super) mod server;
 
 use std::collections::HashSet;
 use std::sync::Arc;

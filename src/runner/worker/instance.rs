@@ -5,6 +5,7 @@
 pub(crate) mod health;
 pub(crate) mod poll_permit;
 pub(crate) mod queue;
+mod server;
 pub(super) mod settler_load;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use super::running::metrics::QueueCounters;
 use super::running::suspects::RunningSuspects;
 use super::settling::settlement::{Reassignment, Settlement};
 use crate::election::{Elector, Leader};
+use crate::redis::CallError;
 use crate::runner::client::{Hooks, TaskScope};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{DeclaredSchedule, FailedTaskCallback, NextInstance, RetryLimits, TasksByName};
@@ -225,6 +227,19 @@ impl Instance {
     /// Whether the user wants to be called for a task that has failed for good.
     pub(super) fn has_failure_callback(&self) -> bool {
         self.failed_task_callback.is_some() || self.hooks.dead_letter.is_some()
+    }
+
+    /// Makes sure that the server is known before it delivers entries, if a late worker will need that. It takes one round trip
+    /// in each generation.
+    pub(super) fn identify_server(
+        &self,
+        queue: &QueueState,
+        connection: &mut BoundedConnection,
+    ) -> Result<(), CallError> {
+        if self.has_failure_callback() && !queue.server.is_known_in(queue.store.generation()) {
+            queue.server.ask(&queue.store, connection)?;
+        }
+        Ok(())
     }
 
     /// Reports an error, unless this stop signal is set: then the stop has caused it.

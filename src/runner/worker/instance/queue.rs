@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
+use super::server::KnownServer;
 use crate::base::Instant;
 use crate::redis::Generation;
 use crate::runner::error::Error;
@@ -13,7 +14,6 @@ use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::QueueStore;
 use crate::runner::worker::holding::cap::WorkerCap;
 use crate::runner::worker::holding::custody::Custody;
-use crate::runner::worker::holding::server::KnownServer;
 use crate::runner::worker::intake::state::QueueIntake;
 use crate::runner::worker::settling::inbox::SettlerInbox;
 use crate::runner::worker::settling::settlement::Settlement;

@@ -20,7 +20,6 @@ use crate::runner::store::{
     BatchSizer, BoundedConnection, Claim, ClaimRoom, Claimant, ClaimedEntry, MAX_IDS, Moved, StoredRetry,
     WithCancelled, may_lack_group, on_one_server,
 };
-use crate::runner::worker::holding::server::identify_server;
 use crate::runner::worker::holding::{Delivery, hold};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
@@ -131,7 +130,7 @@ impl<'a> Claimer<'a> {
         wanted: Wanted<'_>,
     ) -> Result<UnreadClaim, CallError> {
         let queue = self.queue;
-        identify_server(self.instance, queue, connection)?;
+        self.instance.identify_server(queue, connection)?;
         on_one_server(connection, &queue.store.keys.stream, |connection, generation| {
             let _lock = queue.custody.lock(connection)?;
             // Taken before the claim is sent, so that it expires before another instance can reclaim the entries.

@@ -28,7 +28,6 @@ use crate::runner::store::{
     BoundedConnection, ClaimRoom, ReadRequest, may_lack_group, on_one_server, read_new,
 };
 use crate::runner::worker::holding::returns::recover;
-use crate::runner::worker::holding::server::identify_server;
 use crate::runner::worker::holding::{Delivery, hold};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
@@ -334,7 +333,7 @@ impl<'a> Fetcher<'a> {
         let interruptions = queues[0].store.interruptions();
         for queue in queues {
             recover(instance, queue, connection)?;
-            identify_server(instance, queue, connection)?;
+            instance.identify_server(queue, connection)?;
         }
         // A stop would otherwise have to wait for this call.
         if instance.stopping.is_set() {

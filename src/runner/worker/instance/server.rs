@@ -8,8 +8,6 @@ use std::sync::Mutex;
 use crate::base::{Instant, locked};
 use crate::redis::{CallError, ErrorClass, ErrorCode, Generation, Outcome};
 use crate::runner::store::{BoundedConnection, QueueStore};
-use crate::runner::worker::instance::Instance;
-use crate::runner::worker::instance::queue::QueueState;
 
 /// Which server has a queue, and since when.
 #[derive(Default)]
@@ -24,22 +22,12 @@ struct ServerSighting {
     since: Instant,
 }
 
-/// Makes sure that the server is known before it delivers entries, if a late worker will need that. It takes one round trip in
-/// each generation.
-pub(crate) fn identify_server(
-    instance: &Instance,
-    queue: &QueueState,
-    connection: &mut BoundedConnection,
-) -> Result<(), CallError> {
-    let is_known =
-        || locked(&queue.server.0).as_ref().is_some_and(|last| last.generation == queue.store.generation());
-    if instance.has_failure_callback() && !is_known() {
-        queue.server.ask(&queue.store, connection)?;
-    }
-    Ok(())
-}
-
 impl KnownServer {
+    /// Whether the server has answered in this generation.
+    pub(super) fn is_known_in(&self, generation: Generation) -> bool {
+        locked(&self.0).as_ref().is_some_and(|last| last.generation == generation)
+    }
+
     /// Asks the server who it is, and returns since when it is known to have had the queue.
     pub(crate) fn ask(
         &self,
