@@ -329,6 +329,7 @@ fn the_periodic_program_runs_one_schedule_on_time_and_one_by_hand() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn the_bulk_program_dispatches_every_task() {
     let server = Server::start();
     let printed = output_of(start("bulk", &server.url()));

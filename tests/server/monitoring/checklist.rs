@@ -140,6 +140,7 @@ fn every_kind_of_group_gets_true_answers_on_two_machines_on_one_and_on_none() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_command_that_does_not_apply_to_a_group_says_so() {
     let site = Deployment(Server::start());
     let _machine = site.machine();

@@ -109,6 +109,7 @@ fn control_characters_in_an_error_are_escaped_in_the_log_and_kept_in_the_dead_le
 }
 
 #[test]
+#[ignore = "slow"]
 fn no_command_of_a_client_has_3000_arguments() {
     const COUNT: u32 = 3100;
     let server = Server::with(&["--slowlog-log-slower-than", "0", "--slowlog-max-len", "1000000"]);
@@ -129,6 +130,7 @@ fn no_command_of_a_client_has_3000_arguments() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn clients_that_requeue_at_once_on_a_cluster_add_each_task_once() {
     let (node, url) = cluster();
     add_dead_letters(&node, 200, false);

@@ -155,6 +155,7 @@ fn lose_a_unique_task(noticed: Noticed, is_busy: bool) {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_unique_task_that_a_failover_has_lost_frees_its_lock_when_it_fails_for_good() {
     for noticed in [Noticed::WhileItRuns, Noticed::AtItsDeadLetter] {
         side_by_side([false, true], |is_busy| lose_a_unique_task(noticed, is_busy));

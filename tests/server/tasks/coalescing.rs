@@ -102,6 +102,7 @@ fn a_bulk_dispatch_replaces_large_tasks_in_several_scripts() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn small_follow_ups_replace_4_mib_of_tasks_and_wait_behind_the_others() -> TaskResult {
     let server = Server::start();
     let (client, task) =

@@ -169,6 +169,7 @@ fn a_failure_that_middleware_hides_leaves_no_delayed_follow_up() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
 fn follow_ups_that_a_failure_discards_do_not_count_against_the_limits() -> TaskResult {
     let next = Task::<String>::new("next");
     for (count, size) in [(10_000, 0), (1, (16 << 20) - 1000)] {

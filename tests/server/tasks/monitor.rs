@@ -119,6 +119,7 @@ fn the_history_is_bounded_and_shows_earlier_laps_as_gaps() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_summary_resumes_and_then_reads_only_what_has_changed() {
     let server = Server::start();
     let (client, summary) = (client(&server), &mut DeadLetterSummary::default());

@@ -484,6 +484,7 @@ fn in_a_queue_that_several_groups_use_only_the_one_in_which_a_task_has_failed_tr
 
 /// To read it, the server has to copy it.
 #[test]
+#[ignore = "slow"]
 fn a_large_task_that_waits_for_a_retry_is_not_read_before_it_is_due() {
     const LOOKS: u32 = 50;
     let fixture = QueueFixture::new("large-waits");

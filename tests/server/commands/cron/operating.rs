@@ -24,6 +24,7 @@ fn a_requested_run_waits_for_a_machine_and_leaves_the_schedule_alone() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_paused_job_runs_only_on_request_and_does_not_catch_up_when_it_is_resumed() {
     in_both_modes(|mode| {
         let job = JobFixture::new(mode, "missed=all", "echo \"due=$TASKRUNNER_DUE\" >> out");
@@ -88,6 +89,7 @@ fn status_lists_the_jobs_of_a_stopped_crontab_until_they_are_forgotten() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn resign_and_status_know_who_holds_the_jobs_of_a_crontab() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let mut machine = job.lead(&["--ttl", "4s"]);

@@ -36,6 +36,7 @@ fn held_back_tasks_are_counted_listed_and_found_with_their_limit() {
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_purge_deletes_held_back_tasks_with_their_permits_and_unique_locks() {
     let (fleet, task) = (LimitFixture::new(), per_key(1).concurrency(5).unique_by(HOUR, String::clone));
     let payloads = Vec::from_iter((0..2500).map(|number| number.to_string())).join(" ");

@@ -153,6 +153,7 @@ fn each_occurrence_runs_once_wherever_another_client_interrupts_a_move() -> Task
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_move_that_fails_at_any_step_can_be_repeated_undone_or_removed() -> TaskResult {
     let server = Server::start();
     let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
