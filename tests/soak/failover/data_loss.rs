@@ -2,8 +2,8 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
-use harness::Server;
 use harness::electors::{builder, demotion, expect_listeners, leads, next};
+use harness::{Server, wait_until};
 
 use super::*;
 
@@ -45,6 +45,10 @@ fn the_old_term_ends_within(bound: Duration, ttl: Duration, what: &str, lose: fn
     for _ in 0..rounds(20, 3) {
         let token = leads(&elector).token();
         expect_listeners(&mut server.admin(), elector.key(), 1);
+        // The server counts a subscription before the leader has it. A leader only counts this notification.
+        let heard = elector.status().counters.notifications;
+        server.command(&["PUBLISH", &format!("{}:wake", elector.key()), &(token + 1).to_string()]);
+        wait_until(|| elector.status().counters.notifications > heard);
         lose(&mut server);
         let back_us = now_us();
         assert_eq!(next(&events, "demoted", demotion).0, token);
