@@ -123,7 +123,6 @@ fn is_refused(store: &RedisStore, part: &str) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn scheduled_jobs_run_again_with_a_client_certificate_that_was_renewed_in_place() {
     if !is_here() {
         return;

@@ -198,7 +198,6 @@ const SLOW: u32 = 5000;
 const BEHIND: u32 = 2000;
 
 #[test]
-#[ignore = "slow"]
 fn prefetched_tasks_do_not_wait_behind_a_slow_one_while_another_instance_is_idle() {
     let fixture = QueueFixture::new("prefetched");
     let _stalled = stalled(&fixture);

@@ -47,7 +47,6 @@ fn a_moved_link_is_named_and_one_that_is_only_written_again_is_not() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn a_replaced_directory_is_named_even_after_a_reload() {
     let scene = Scene::new();
     let root = scene.dir.path().canonicalize().expect("it exists");
