@@ -45,7 +45,8 @@ fn the_old_term_ends_within(bound: Duration, ttl: Duration, what: &str, lose: fn
     for _ in 0..rounds(20, 3) {
         let token = leads(&elector).token();
         expect_listeners(&mut server.admin(), elector.key(), 1);
-        // The server counts a subscription before the leader has it. A leader only counts this notification.
+        // The server counts a subscription before the leader gets the reply. So wait until the leader has received a
+        // notification, which does not affect its term.
         let heard = elector.status().counters.notifications;
         server.command(&["PUBLISH", &format!("{}:wake", elector.key()), &(token + 1).to_string()]);
         wait_until(|| elector.status().counters.notifications > heard);
