@@ -128,21 +128,41 @@ fn a_task_that_redis_has_forgotten_gets_its_callbacks() -> TaskResult {
     Ok(())
 }
 
+/// It lacks the fixture's task, which looks finished there.
+fn server_with_a_later_task_done(fixture: &QueueFixture) -> Server {
+    let server = Server::with(&["--repl-diskless-sync-delay", "0"]);
+    let (succeed, runs) = noting::<()>();
+    let other = TaskRunner::builder(server.url(), fixture.group.as_str()).queue(fixture.queue());
+    let other = other.task(job(), succeed).start().expect("it starts");
+    job().dispatch(other.client(), &()).expect("it is dispatched");
+    runs.recv_timeout(CAP).expect("it runs");
+    other.stop(CAP).expect("it stops");
+    server
+}
+
 #[test]
 fn a_task_that_a_new_server_lacks_gets_its_callbacks_although_the_queue_is_busy() -> TaskResult {
     let outage = Outage::new(cut_off, |builder| builder);
     wait_until_the_run_has_failed(&outage.late);
-
-    // Another instance works off a later task there, so ours looks finished.
-    let new = Server::start();
-    let (succeed, runs) = noting::<()>();
-    let other = TaskRunner::builder(new.url(), outage.fixture.group.as_str()).queue(outage.fixture.queue());
-    let other = other.task(job(), succeed).start()?;
-    job().dispatch(other.client(), &())?;
-    runs.recv_timeout(CAP)?;
-    other.stop(CAP)?;
+    let new = server_with_a_later_task_done(&outage.fixture);
 
     outage.proxy.retarget(new.address());
+    outage.proxy.refuse(false);
+    wait_until(|| outage.calls.len() == 2);
+    outage.late.stop(CAP)?;
+    outage.assert_one_call_of_each();
+    Ok(())
+}
+
+#[test]
+fn a_task_that_is_lost_in_a_failover_and_back_gets_its_callbacks() -> TaskResult {
+    let outage = Outage::new(cut_off, |builder| builder);
+    wait_until_the_run_has_failed(&outage.late);
+    let (old, new) = (&outage.fixture.server, server_with_a_later_task_done(&outage.fixture));
+    old.command(&["REPLICAOF", "127.0.0.1", &new.port().to_string()]);
+    wait_until(|| old.command(&["INFO", "replication"]).text().contains("master_link_status:up"));
+    old.command(&["REPLICAOF", "NO", "ONE"]);
+
     outage.proxy.refuse(false);
     wait_until(|| outage.calls.len() == 2);
     outage.late.stop(CAP)?;

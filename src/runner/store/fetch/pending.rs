@@ -31,7 +31,7 @@ const READ_CLAIMED: Script = script!("fetch/read_claimed");
 const COUNT_DELIVERY: Script = script!("fetch/count_delivery");
 const UNCOUNT_DELIVERIES: Script = script!("fetch/uncount_deliveries");
 const HEARTBEAT: Script = script!("fetch/heartbeat");
-const RUN_ID: Script = script!("fetch/run_id");
+const SERVER_ID: Script = script!("fetch/server_id");
 const RETURN_ENTRIES: Script = script!("fetch/return_entries");
 
 /// The most entries that one call of this module may name.
@@ -202,10 +202,10 @@ impl PendingStore<'_> {
         Ok(WithCancelled { reply: holdings.ok_or_else(malformed)?, cancelled })
     }
 
-    /// The id of the process that serves the stream, if the user may ask for it.
-    pub(crate) fn server_run_id(&mut self) -> Result<Option<String>, CallError> {
+    /// An id that changes when the stream's server restarts or is promoted, if the user may ask for it.
+    pub(crate) fn server_id(&mut self) -> Result<Option<String>, CallError> {
         let stream = &self.session.keys.stream;
-        self.session.query(stream, &RUN_ID.eval(&[stream]))
+        self.session.query(stream, &SERVER_ID.eval(&[stream]))
     }
 
     /// Claims entries that are idle, were handed back, or wait for an instance that knows one of these tasks. It does not

@@ -15,8 +15,8 @@ pub(crate) struct KnownServer(Mutex<Option<ServerSighting>>);
 
 struct ServerSighting {
     /// `None` if the server does not tell it. Then each generation may have another server.
-    run_id: Option<String>,
-    /// That of the last answer.
+    id: Option<String>,
+    /// The generation in which the server last answered.
     generation: Generation,
     /// When this server first answered.
     since: Instant,
@@ -34,19 +34,19 @@ impl KnownServer {
         store: &QueueStore,
         connection: &mut BoundedConnection,
     ) -> Result<Instant, CallError> {
-        let run_id = match store.session(connection).pending().server_run_id() {
+        let id = match store.session(connection).pending().server_id() {
             Err(error) if is_lasting(&error) => None,
             answer => answer?,
         };
         let generation = store.generation();
-        let is_same = |last: &ServerSighting| match run_id {
-            Some(_) => last.run_id == run_id,
+        let is_same = |last: &ServerSighting| match id {
+            Some(_) => last.id == id,
             None => last.generation == generation,
         };
 
         let mut known = locked(&self.0);
         let since = known.take().filter(is_same).map_or_else(Instant::now, |last| last.since);
-        *known = Some(ServerSighting { run_id, generation, since });
+        *known = Some(ServerSighting { id, generation, since });
         Ok(since)
     }
 }

@@ -18,6 +18,9 @@ const QUESTION_LIMIT: Duration = Duration::from_millis(500);
 /// The pause between two questions to a server that does not answer.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
+const OTHER_SERVER: &str =
+    "Redis has restarted or failed over since it began, or the user lacks +info to rule that out";
+
 /// Whether a failed task is no longer this instance's to settle.
 ///
 /// If that is in doubt and a callback would be called, it asks the server first.
@@ -48,7 +51,7 @@ fn may_be_forgotten(task: &HeldTask<'_>) -> bool {
         };
         match queue.server.ask(&queue.store, &mut connection) {
             Ok(since) if since <= run.began => return false,
-            Ok(_) => break "Redis may have restarted or failed over since it began".to_owned(),
+            Ok(_) => break OTHER_SERVER.to_owned(),
             Err(error)
                 if error.class() == ErrorClass::Permanent || instance.interrupting.wait(RETRY_PAUSE) =>
             {
