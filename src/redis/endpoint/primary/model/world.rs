@@ -88,6 +88,7 @@ struct ModelPoller {
     is_overtaken: bool,
 }
 
+#[expect(clippy::large_enum_variant, reason = "a client has only a few links")]
 enum Link {
     Closed,
     Searching(Searching),
@@ -275,7 +276,7 @@ impl ModelClient {
                         run_id.as_ref().is_none_or(|id| *id == site.clients_find[*server].to_string());
                     match site.servers[*server] {
                         Health::Up if is_right => {
-                            search.connected(address(*server), link, Duration::ZERO, now)
+                            search.connected(address(*server), link, Duration::ZERO, now);
                         }
                         Health::Stalled if site.now < until => return,
                         _ => search.failed(address(*server)),
