@@ -103,10 +103,10 @@ fn connections(servers: &[&Server]) -> Vec<(u16, String)> {
     servers.iter().flat_map(of_server).collect()
 }
 
+/// Counts only ours, since a Sentinel subscribes too.
 fn subscribers(servers: &[&Server]) -> usize {
-    let count =
-        |server: &&Server| server.command(&["CLIENT", "LIST", "TYPE", "pubsub"]).text().lines().count();
-    servers.iter().map(count).sum()
+    let clients = servers.iter().flat_map(|server| server.admin().our_clients());
+    clients.filter(|line| line.contains(" flags=P ")).count()
 }
 
 /// Runs a scenario on each topology: with a function for credentials, and with TLS.
