@@ -33,6 +33,8 @@ pub(crate) use escape::{escape_controls, escape_glob};
 #[cfg(feature = "tls")]
 pub(crate) use files::read_limited;
 pub(crate) use fork::PerProcess;
+#[cfg(test)]
+pub(crate) use fork::pretend_to_be_forked;
 #[cfg(feature = "runner")]
 pub(crate) use fork::{in_one_process, rng};
 pub(crate) use interrupt::{CallOwner, interruptible};

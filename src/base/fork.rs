@@ -30,6 +30,12 @@ pub(crate) fn in_one_process<T>(body: impl FnOnce() -> T) -> T {
     body()
 }
 
+/// From now on, this thread behaves like a forked child.
+#[cfg(test)]
+pub(crate) fn pretend_to_be_forked() {
+    KNOWN_PROCESS.set(Some(process::id() + 1));
+}
+
 /// A value of which each process has its own. A forked child makes a new one on first use.
 ///
 /// The child never drops the inherited value. Its threads do not exist there, its locks may be held for good, and a

@@ -1,12 +1,12 @@
 //! Redis Cluster: which node has which slot, and where a node sends a command that it does not serve.
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 
 use redis::ServerError;
 
 use super::server::Address;
-use crate::base::{locked, log};
+use crate::base::{PerProcess, locked, log};
 
 /// How many slots a cluster has.
 const SLOTS: u16 = 16384;
@@ -20,10 +20,10 @@ const MAX_NAMED: usize = 64;
 pub(in crate::redis) struct ClusterMap {
     /// Those that the user named; at least one.
     pub(in crate::redis) seeds: Vec<Address>,
-    learned: Mutex<Learned>,
+    learned: PerProcess<Mutex<Learned>>,
 }
 
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 struct Learned {
     /// The nodes of the slots that were asked for.
     slots: HashMap<u16, Address>,
@@ -35,29 +35,29 @@ struct Learned {
 
 impl ClusterMap {
     pub(in crate::redis) fn new(seeds: Vec<Address>) -> Self {
-        Self { seeds, learned: Mutex::default() }
+        Self { seeds, learned: PerProcess::default() }
     }
 
     pub(in crate::redis) fn moves(&self, slot: u16) -> u64 {
-        locked(&self.learned).moves.get(&slot).copied().unwrap_or(0)
+        self.learned().moves.get(&slot).copied().unwrap_or(0)
     }
 
     /// All known nodes. Each can say which one has a slot.
     pub(in crate::redis) fn nodes(&self) -> Vec<Address> {
-        self.seeds.iter().chain(&locked(&self.learned).named).cloned().collect()
+        self.seeds.iter().chain(&self.learned().named).cloned().collect()
     }
 
     pub(in crate::redis) fn node_count(&self) -> usize {
-        self.seeds.len() + locked(&self.learned).named.len()
+        self.seeds.len() + self.learned().named.len()
     }
 
     /// The node that has the slot, if it is known.
     pub(in crate::redis) fn node_of(&self, slot: u16) -> Option<Address> {
-        locked(&self.learned).slots.get(&slot).cloned()
+        self.learned().slots.get(&slot).cloned()
     }
 
     pub(in crate::redis) fn learn(&self, slot: u16, node: &Address) {
-        let mut learned = locked(&self.learned);
+        let mut learned = self.learned();
         let before = learned.slots.insert(slot, node.clone());
         let is_new = before.as_ref() != Some(node);
         if is_new && before.is_some() {
@@ -78,7 +78,7 @@ impl ClusterMap {
 
     /// Forgets which slots a node has, for it may have lost them.
     pub(in crate::redis) fn forget_slots(&self, node: &Address) {
-        let Learned { slots, moves, .. } = &mut *locked(&self.learned);
+        let Learned { slots, moves, .. } = &mut *self.learned();
         for (slot, _) in slots.extract_if(|_, other| other == node) {
             *moves.entry(slot).or_default() += 1;
         }
@@ -87,7 +87,14 @@ impl ClusterMap {
     /// Forgets a node that refuses us or does not belong to the cluster: its address may have been reused. Seeds stay.
     pub(in crate::redis) fn forget_node(&self, node: &Address) {
         self.forget_slots(node);
-        locked(&self.learned).named.retain(|other| other != node);
+        self.learned().named.retain(|other| other != node);
+    }
+
+    /// A forked child keeps what it can, since the seeds may have left the cluster.
+    fn learned(&self) -> MutexGuard<'_, Learned> {
+        locked(self.learned.get_or(|inherited| {
+            Mutex::new(inherited.try_lock().map(|learned| learned.clone()).unwrap_or_default())
+        }))
     }
 }
 
@@ -160,6 +167,8 @@ fn crc16(bytes: &[u8]) -> u16 {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     fn node(host: &str, port: u16) -> Address {
@@ -174,7 +183,7 @@ mod tests {
         }
         assert_eq!(map.nodes().len(), 1 + MAX_NAMED);
         assert_eq!(map.nodes()[0], node("seed", 1));
-        assert_eq!(locked(&map.learned).slots.len(), 7);
+        assert_eq!(map.learned().slots.len(), 7);
     }
 
     #[test]
@@ -186,6 +195,30 @@ mod tests {
         map.forget_slots(&node("a", 1));
         assert_eq!([1, 2, 3].map(|slot| map.node_of(slot)), [None, Some(node("b", 1)), None]);
         assert_eq!(map.nodes(), [node("seed", 1), node("a", 1), node("b", 1)]);
+    }
+
+    /// An idle subscription takes the lock now and then, so a program cannot choose a safe moment to fork.
+    #[test]
+    fn a_forked_child_does_not_wait_for_its_parents_lock() {
+        let map = Arc::new(ClusterMap::new(vec![node("seed", 1)]));
+        let _held = map.learned();
+        let (inherited, (found, nodes)) = (Arc::clone(&map), crossbeam_channel::bounded(1));
+        std::thread::spawn(move || {
+            crate::base::pretend_to_be_forked();
+            found.send(inherited.nodes())
+        });
+        assert_eq!(nodes.recv_timeout(servers::CAP), Ok(vec![node("seed", 1)]));
+    }
+
+    #[test]
+    fn a_forked_child_knows_its_parents_nodes() {
+        let map = ClusterMap::new(vec![node("seed", 1)]);
+        map.learn(1, &node("a", 1));
+        let child = std::thread::spawn(move || {
+            crate::base::pretend_to_be_forked();
+            map.nodes()
+        });
+        assert_eq!(child.join().expect("it does not panic"), [node("seed", 1), node("a", 1)]);
     }
 
     #[test]
