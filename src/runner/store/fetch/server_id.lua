@@ -11,5 +11,6 @@ local function read_info(section, field)
 end
 
 local process = read_info('server', 'run_id')
--- A promotion sets `master_replid2`. Unlike `master_replid`, it stays the same when a first replica connects.
+-- A promotion sets `master_replid2`. Unlike `master_replid`, it stays the same on a server that was never promoted.
+-- A promoted one clears it after a long time without replicas. That counts as a change, which is the safe side.
 return process and process .. (read_info('replication', 'master_replid2') or '')
