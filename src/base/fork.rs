@@ -1,8 +1,10 @@
 //! The rule for forks: connections, threads and their locks belong to the process that made them.
 
 use std::cell::Cell;
-use std::sync::OnceLock;
+use std::sync::{Mutex, MutexGuard, OnceLock};
 use std::{fmt, mem, process};
+
+use super::panics::locked;
 
 thread_local! {
     /// Set while [`in_one_process`] runs.
@@ -80,6 +82,14 @@ impl<T: Default> PerProcess<T> {
     /// This process's value. After a fork, it starts as the default.
     pub(crate) fn get(&self) -> &T {
         self.get_or(|_| T::default())
+    }
+}
+
+impl<T: Clone + Default> PerProcess<Mutex<T>> {
+    /// Locks this process's value. After a fork, it starts as a copy, or as the default if it was locked at that moment.
+    pub(crate) fn lock_own_copy(&self) -> MutexGuard<'_, T> {
+        let copy = |inherited: &Mutex<T>| inherited.try_lock().map(|value| value.clone()).unwrap_or_default();
+        locked(self.get_or(|inherited| Mutex::new(copy(inherited))))
     }
 }
 

@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::base::os::{PairEnd, socket_pair};
-use crate::base::{Instant, locked, log};
+use crate::base::{Instant, PerProcess, locked, log};
 use crate::redis::deadline::Deadline;
 use crate::redis::error::CallError;
 
@@ -232,10 +232,11 @@ pub(crate) struct Resolver {
 /// A host and a port.
 type Name = (String, u16);
 
-type LastGood = Mutex<Option<Found>>;
+/// A forked child starts with a copy, since it may be unable to look up names.
+type LastGood = PerProcess<Mutex<Option<Found>>>;
 
 /// A name's addresses, and when their look-up began.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Found {
     addresses: Vec<SocketAddr>,
     asked_at: Instant,
@@ -259,7 +260,7 @@ impl Resolver {
         }
 
         if let Some(last_good) = last_good.upgrade() {
-            let mut last_good = locked(&last_good);
+            let mut last_good = last_good.lock_own_copy();
             if last_good.as_ref().is_none_or(|found| found.asked_at <= asked_at) {
                 *last_good = Some(Found { addresses: addresses.clone(), asked_at });
             }
@@ -301,7 +302,7 @@ struct UsedName {
 
 impl UsedName {
     fn last_addresses(&self) -> Option<Vec<SocketAddr>> {
-        locked(&self.last_good).as_ref().map(|found| found.addresses.clone())
+        self.last_good.lock_own_copy().as_ref().map(|found| found.addresses.clone())
     }
 }
 
@@ -390,5 +391,46 @@ impl Names {
             })
         });
         Ok(Arc::clone(used))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::pretend_to_be_forked;
+
+    const ADDRESS: SocketAddr = SocketAddr::new(IpAddr::V4(std::net::Ipv4Addr::LOCALHOST), 1);
+
+    /// A connector that has looked up `redis`.
+    fn parent() -> Names {
+        let names = Names::new(Resolver::new(|_, _| Ok(vec![ADDRESS])), &Lookups::default());
+        let used = names.used_name("redis", 1).expect("there is room");
+        let last_good = Arc::downgrade(&used.last_good);
+        names.resolver.resolve(&("redis".to_owned(), 1), &last_good).expect("an address");
+        names
+    }
+
+    fn last_addresses_in_a_child(parent: &Names) -> Option<Vec<SocketAddr>> {
+        let (resolver, (found, addresses)) = (parent.resolver.clone(), crossbeam_channel::bounded(1));
+        thread::spawn(move || {
+            pretend_to_be_forked();
+            let used = Names::new(resolver, &Lookups::default()).used_name("redis", 1);
+            found.send(used.expect("there is room").last_addresses())
+        });
+        addresses.recv_timeout(servers::CAP).expect("the child does not hang")
+    }
+
+    /// An idle subscription takes the lock now and then, so a program cannot choose a safe moment to fork.
+    #[test]
+    fn a_forked_child_does_not_wait_for_its_parents_lock() {
+        let parent = parent();
+        let used = parent.used_name("redis", 1).expect("it is in use");
+        let _held = used.last_good.lock_own_copy();
+        assert_eq!(last_addresses_in_a_child(&parent), None);
+    }
+
+    #[test]
+    fn a_forked_child_knows_its_parents_last_addresses() {
+        assert_eq!(last_addresses_in_a_child(&parent()), Some(vec![ADDRESS]));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard};
 use redis::ServerError;
 
 use super::server::Address;
-use crate::base::{PerProcess, locked, log};
+use crate::base::{PerProcess, log};
 
 /// How many slots a cluster has.
 const SLOTS: u16 = 16384;
@@ -90,11 +90,9 @@ impl ClusterMap {
         self.learned().named.retain(|other| other != node);
     }
 
-    /// A forked child keeps what it can, since the seeds may have left the cluster.
+    /// A forked child starts with a copy, since the seeds may have left the cluster.
     fn learned(&self) -> MutexGuard<'_, Learned> {
-        locked(self.learned.get_or(|inherited| {
-            Mutex::new(inherited.try_lock().map(|learned| learned.clone()).unwrap_or_default())
-        }))
+        self.learned.lock_own_copy()
     }
 }
 
