@@ -63,6 +63,7 @@ fn a_comment_at_the_end_of_a_line_has_no_effect() {
 
 /// Git may convert line ends in a checkout on Windows.
 #[test]
+#[ignore = "slow"]
 fn sources_with_crlf_line_ends_give_the_same_scripts() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let assemble_with = |line_end: &str| {

@@ -100,7 +100,7 @@ fn in_a_cluster_a_token_that_no_later_leader_has_written_is_told() {
 }
 
 #[test]
-#[ignore = "needs a server"]
+#[ignore = "slow, needs a server"]
 fn in_a_cluster_the_next_term_passes_a_recorded_token_that_was_ahead() {
     let server = Server::start();
     let mut leader = Leader::new(&server);
