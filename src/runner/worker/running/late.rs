@@ -19,7 +19,7 @@ const QUESTION_LIMIT: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 const OTHER_SERVER: &str =
-    "Redis has restarted or failed over since it began, or the Redis user lacks +info to rule that out";
+    "Redis has restarted, failed over or moved the queue since it began, or the Redis user lacks +info";
 
 /// Whether a failed task is no longer this instance's to settle.
 ///
