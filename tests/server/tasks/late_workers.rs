@@ -50,8 +50,8 @@ fn wait_until_the_run_has_failed(runner: &TaskRunner) {
     wait_until(|| runner.metrics().lines().any(counts_it));
 }
 
-#[test]
-fn no_callback_is_called_for_a_task_that_another_instance_has_finished() -> TaskResult {
+/// Another instance finishes the task during an outage, in which `meanwhile` runs too.
+fn assert_no_callback_after_a_takeover(meanwhile: impl FnOnce(&Server)) -> TaskResult {
     let (fixture, gate) = (QueueFixture::new("late"), Gate::new());
     let proxy = Proxy::to(&fixture.server);
     let (report, reports) = unbounded();
@@ -62,6 +62,7 @@ fn no_callback_is_called_for_a_task_that_another_instance_has_finished() -> Task
     gate.hold(|| {
         cut_off(&proxy);
         finish_elsewhere(&fixture);
+        meanwhile(&fixture.server);
     });
     wait_until_the_run_has_failed(&late);
     proxy.refuse(false);
@@ -71,6 +72,21 @@ fn no_callback_is_called_for_a_task_that_another_instance_has_finished() -> Task
     assert_eq!(calls.try_iter().next(), None);
     assert!(fixture.dead_letters().is_empty());
     Ok(())
+}
+
+#[test]
+fn no_callback_is_called_for_a_task_that_another_instance_has_finished() -> TaskResult {
+    assert_no_callback_after_a_takeover(|_| ())
+}
+
+/// It changes the primary's replication id, as a promotion does.
+#[test]
+fn a_first_replica_does_not_count_as_a_failover() -> TaskResult {
+    assert_no_callback_after_a_takeover(|primary| {
+        primary.command(&["CONFIG", "SET", "repl-diskless-sync-delay", "0"]);
+        let replica = Server::with(&["--replicaof", "127.0.0.1", &primary.port().to_string()]);
+        wait_until(|| replica.command(&["INFO", "replication"]).text().contains("master_link_status:up"));
+    })
 }
 
 /// An instance whose task fails in an outage that has outlasted the reclaim delay.
