@@ -39,4 +39,5 @@ frozen! {
     release_0_1_6
     release_0_1_7
     release_0_1_8
+    release_0_1_9
 }

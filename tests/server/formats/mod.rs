@@ -14,6 +14,7 @@ mod limits;
 mod lockouts;
 mod moves;
 mod outcomes;
+mod pace;
 mod prefixes;
 mod queue;
 mod queues;
@@ -141,5 +142,9 @@ formats! {
     format_13 = 13 [
         scaling::a_new_leader_continues_from_the_decision_that_was_shared_with_go,
         scaling::the_predicted_wait_allows_for_the_stored_priorities_and_caps,
+    ]
+    format_14 = 14 [
+        pace::a_backlog_is_predicted_from_the_stored_runs,
+        pace::a_new_run_continues_the_stored_average,
     ]
 }
