@@ -31,6 +31,7 @@ use self::execute::execute;
 use self::failure::settle_failure;
 use self::held_task::full_id;
 use self::settle::{settle_cancelled, settle_expired, settle_other_group, settle_success};
+use super::holding::pool::AbsentWorker;
 use super::instance::Instance;
 use super::instance::queue::QueueState;
 use crate::base::caught;
@@ -49,6 +50,15 @@ pub(crate) fn substitute_workers(instance: &Arc<Instance>, overdue: usize) -> Re
     instance.pool.substitute(overdue, || worker(instance))
 }
 
+/// Gives the calling worker's place to a new thread while it waits for its queue's server, if another queue can use that.
+fn leave_place(instance: &Arc<Instance>) -> Result<Option<AbsentWorker<'_>>, Error> {
+    // A silent queue starts no more tasks, so it holds up one pool of workers at most. If all queues are silent, a new thread
+    // would have nothing to do.
+    let other_queues = instance.queues.len() as u32 - 1;
+    let max_absent = instance.settings.max_workers().saturating_mul(other_queues);
+    instance.pool.leave_place(max_absent, worker(instance))
+}
+
 /// The body of a new worker thread.
 fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
     let instance = Arc::clone(instance);
@@ -56,7 +66,7 @@ fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
 }
 
 /// Processes entries until the pool shrinks or closes.
-fn work(instance: &Instance) {
+fn work(instance: &Arc<Instance>) {
     let pool = &instance.pool;
     // Until it is dropped, `capped` counts this worker against the queue's cap on workers, if there is one. `busy` is a
     // similar guard for the pool's count of busy workers.
@@ -83,7 +93,7 @@ fn work(instance: &Instance) {
 }
 
 /// Checks one entry, executes its task if the checks allow it, and settles the entry.
-fn process(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, index: usize) {
+fn process(instance: &Arc<Instance>, queue: &QueueState, batch: &Arc<EntryBatch>, index: usize) {
     let fetched = match check_delivery(instance, queue, batch, index) {
         DeliveryCheck::Held(fetched) => fetched,
         // The entry is meant for another group that reads the same stream, so this group only acknowledges it.
@@ -96,18 +106,19 @@ fn process(instance: &Instance, queue: &QueueState, batch: &Arc<EntryBatch>, ind
 
     let message = parse_message(batch.entry(index));
     let task = look_up_task(instance, queue, fetched, &message);
+    let leave_place = || leave_place(instance);
 
     let runnable = match check_task(&task) {
         Verdict::Run(runnable) => runnable,
         Verdict::Cancelled => return settle_cancelled(task),
         Verdict::Expired => return settle_expired(task),
-        Verdict::Fail(failure) => return settle_failure(task, failure),
+        Verdict::Fail(failure) => return settle_failure(task, failure, &leave_place),
         // A check has already dealt with the entry, as by handing it back, or found that it is no longer ours.
         Verdict::Done => return,
     };
 
     match execute(&task, &runnable) {
         Ok(effects) => settle_success(task, effects),
-        Err(failure) => settle_failure(task, failure),
+        Err(failure) => settle_failure(task, failure, &leave_place),
     }
 }

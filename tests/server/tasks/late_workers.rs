@@ -1,13 +1,14 @@
 //! A worker that was cut off for the reclaim delay calls the callbacks for failed tasks only if the task is still its own.
+//! While it waits to hear that, the other queues go on.
 
 use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
-use harness::{CAP, Gate, Proxy, Server, eventually, wait_until};
-use taskrunner::runner::{Builder, Context, Retry, Task, TaskResult, TaskRunner};
+use harness::{CAP, Gate, Proxy, Reply, Server, cluster, eventually, wait_until};
+use taskrunner::runner::{Builder, Context, ErrorKind, Queue, Retry, Task, TaskResult, TaskRunner};
 
-use super::{QueueFixture, RECLAIM, Remaining, noting};
+use super::{CALL_LIMIT, QueueFixture, RECLAIM, Remaining, noting};
 
 fn job() -> Task<()> {
     Task::new("job").retries(0)
@@ -262,5 +263,108 @@ fn a_task_that_was_never_at_risk_gets_its_callbacks_without_a_round_trip() -> Ta
     wait_until(|| calls.len() == 2);
     proxy.pass();
     wait_until(|| fixture.dead_letters().len() == 1);
+    Ok(())
+}
+
+#[test]
+fn a_failure_is_reported_while_its_callbacks_wait() -> TaskResult {
+    let (report, reports) = unbounded();
+    let outage =
+        Outage::new(cut_off, |builder| builder.on_error(move |error| _ = report.send(error.clone())));
+    let failure = eventually(CAP, || {
+        reports.try_iter().find(|error| error.kind() == ErrorKind::Failed).ok_or("no report")
+    });
+    assert!(failure.to_string().contains("no luck"), "{failure}");
+    assert!(outage.calls.is_empty());
+    // There is no other queue that could use the worker's place.
+    assert_eq!(outage.late.activity().busy, 1);
+
+    outage.proxy.refuse(false);
+    wait_until(|| outage.fixture.dead_letters().len() == 1);
+    outage.late.stop(CAP)?;
+    outage.assert_one_call_of_each();
+    Ok(())
+}
+
+/// An outage of an instance with two queues, whose only worker has left its place to another.
+fn outage_with_a_replaced_worker(interrupt_after: Duration) -> Outage {
+    let outage = Outage::new(cut_off, |builder| {
+        builder.workers(1).add_queue("other").interrupt_after(interrupt_after)
+    });
+    wait_until(|| outage.late.activity().busy == 0);
+    outage
+}
+
+#[test]
+fn a_replaced_worker_calls_no_callback_for_a_task_that_was_taken_over() -> TaskResult {
+    let outage = outage_with_a_replaced_worker(Duration::ZERO);
+    finish_elsewhere(&outage.fixture);
+    outage.proxy.refuse(false);
+    wait_until(|| outage.late.activity().failed == 1);
+
+    outage.late.stop(CAP)?;
+    assert_eq!(outage.calls.try_iter().next(), None);
+    assert!(outage.fixture.dead_letters().is_empty());
+    Ok(())
+}
+
+#[test]
+fn a_stop_waits_for_a_replaced_worker() {
+    let outage = outage_with_a_replaced_worker(CAP);
+    thread::scope(|scope| {
+        // It may fail to hand back entries, or to release its lease.
+        scope.spawn(|| outage.late.stop(2 * CAP).ok());
+        // Long enough for the worker to ask again during the stop.
+        thread::sleep(RECLAIM);
+        outage.proxy.refuse(false);
+    });
+    outage.assert_one_call_of_each();
+    assert_eq!(outage.fixture.dead_letters().len(), 1);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_other_queues_go_on_while_all_workers_wait_for_one_node() -> TaskResult {
+    const WORKERS: usize = 3;
+    let options = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"];
+    let nodes = [(); 3].map(|()| Server::with(&options));
+    cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
+    let serves = |node: &Server, queue: &str| {
+        matches!(node.command(&["EXISTS", &format!("shop:{queue}")]), Reply::Int(_))
+    };
+    let queue_on = |node| (0..).map(|number| format!("q{number}")).find(|queue| serves(node, queue));
+    let [healthy, silent] = [&nodes[0], &nodes[1]].map(|node| queue_on(node).expect("each node has slots"));
+
+    let ((succeed, runs), gate) = (noting::<()>(), Gate::new());
+    let note = Task::<()>::new("note").queue(healthy.as_str());
+    let builder = TaskRunner::builder(format!("redis-cluster://{}", nodes[0].address()), "shop")
+        .queue(Queue::named(silent).reclaim_delay(RECLAIM))
+        .add_queue(healthy.as_str())
+        .workers(WORKERS as u32)
+        .call_limit(CALL_LIMIT)
+        .task(note.clone(), succeed);
+    let (runner, calls) = start_failing(builder, &gate);
+    // The first dispatch also registers the queue, perhaps on the node that falls silent.
+    eventually(CAP, || note.dispatch(runner.client(), &()));
+    runs.recv_timeout(CAP)?;
+
+    assert!(job().dispatch_many(runner.client(), [(); WORKERS]).iter().all(Result::is_ok));
+    // One level for each worker, so that all tasks run when the node falls silent.
+    gate.hold(|| {
+        gate.hold(|| {
+            gate.hold(|| {
+                nodes[1].freeze();
+                thread::sleep(RECLAIM);
+            });
+        });
+    });
+    eventually(CAP, || note.dispatch(runner.client(), &()));
+    runs.recv_timeout(CAP)?;
+    assert!(calls.is_empty());
+
+    nodes[1].thaw();
+    wait_until(|| runner.activity().dead_letters == WORKERS as u64);
+    // Each task has had both callbacks.
+    assert_eq!(calls.len(), 2 * WORKERS);
     Ok(())
 }

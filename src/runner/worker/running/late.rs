@@ -2,6 +2,9 @@
 //!
 //! A worker that was frozen or cut off for the reclaim delay may have lost its task to another instance, where it may have
 //! succeeded. The server refuses that worker's writes, but cannot stop its callbacks. So the worker asks first.
+//!
+//! The answer takes as long as the outage, and no time limit could tell what it will be. So a worker that gets none reports the
+//! failure, and leaves its place in the pool to a new thread, which serves the other queues.
 
 use std::fmt::Display;
 use std::time::Duration;
@@ -12,6 +15,7 @@ use crate::redis::ErrorClass;
 use crate::runner::error::Error;
 use crate::runner::model::FailureKind;
 use crate::runner::worker::holding::confirm::confirm_batch;
+use crate::runner::worker::holding::pool::AbsentWorker;
 
 /// How long one question may take, so that a stop is noticed soon. A slower server's answer comes with the regular heartbeat.
 const QUESTION_LIMIT: Duration = Duration::from_millis(500);
@@ -21,10 +25,18 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const OTHER_SERVER: &str =
     "Redis has restarted, failed over or moved the queue since it began, or the Redis user lacks +info";
 
+/// Gives the calling worker's place in the pool to a new thread, if that is of any use.
+pub(super) type LeavePlace<'a> = dyn Fn() -> Result<Option<AbsentWorker<'a>>, Error> + 'a;
+
 /// Whether a failed task is no longer this instance's to settle.
 ///
 /// If that is in doubt and a callback would be called, it asks the server first.
-pub(super) fn has_lost(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) -> bool {
+pub(super) fn has_lost(
+    task: &HeldTask<'_>,
+    kind: FailureKind<'_>,
+    error: &Error,
+    leave_place: &LeavePlace<'_>,
+) -> bool {
     let HeldTask { instance, fetched, .. } = task;
     let is_lost = || fetched.batch.is_lost(fetched.index);
     let has_callback = instance.has_failure_callback();
@@ -32,14 +44,64 @@ pub(super) fn has_lost(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error
         return is_lost();
     }
 
-    await_confirmation(task);
+    let mut wait = Wait { task, failure: error, leave_place, has_begun: false, absence: None };
+    await_confirmation(&mut wait);
     // A foreign task was not taken over, but forgotten by the server. The callbacks may be its last trace.
-    is_lost() && !fetched.is_foreign() && !may_be_forgotten(task)
+    is_lost() && !fetched.is_foreign() && !may_be_forgotten(&mut wait)
+}
+
+/// A worker's wait for a server that does not answer. Dropping it returns the worker to the pool.
+struct Wait<'a, 'pool> {
+    task: &'a HeldTask<'a>,
+    failure: &'a Error,
+    leave_place: &'a LeavePlace<'pool>,
+    has_begun: bool,
+    absence: Option<AbsentWorker<'pool>>,
+}
+
+impl Wait<'_, '_> {
+    /// Pauses after a question without an answer. Returns whether a stop has ended the wait.
+    fn pause(&mut self) -> bool {
+        let instance = self.task.instance;
+        if instance.interrupting.is_set() {
+            return true;
+        }
+
+        if !self.has_begun {
+            self.report_failure();
+        }
+        if self.absence.is_none() {
+            self.leave_pool();
+        }
+        self.has_begun = true;
+        instance.interrupting.wait(RETRY_PAUSE)
+    }
+
+    /// The failure is reported again with its consequence, once that is known.
+    fn report_failure(&self) {
+        let what = format!(
+            "{}; its failure callbacks wait until Redis says whether this instance still holds it",
+            self.failure,
+        );
+        self.task.report(Error::new(self.failure.kind(), what));
+    }
+
+    fn leave_pool(&mut self) {
+        match (self.leave_place)() {
+            Ok(absence) => self.absence = absence,
+            // Each pause tries again, and only the first one reports.
+            Err(_) if self.has_begun => {}
+            Err(error) => {
+                self.task.instance.callbacks.report(error.and(" to replace a worker that waits for Redis"));
+            }
+        }
+    }
 }
 
 /// Whether the server may have restarted or failed over since the task began. In a busy queue, a task that it has forgotten
 /// looks taken over.
-fn may_be_forgotten(task: &HeldTask<'_>) -> bool {
+fn may_be_forgotten(wait: &mut Wait<'_, '_>) -> bool {
+    let task = wait.task;
     let HeldTask { instance, queue, fetched, .. } = task;
     let Some(run) = fetched.run() else { return false };
     let cause = loop {
@@ -52,9 +114,7 @@ fn may_be_forgotten(task: &HeldTask<'_>) -> bool {
         match queue.server.ask(&queue.store, &mut connection) {
             Ok(since) if since <= run.began => return false,
             Ok(_) => break OTHER_SERVER.to_owned(),
-            Err(error)
-                if error.class() == ErrorClass::Permanent || instance.interrupting.wait(RETRY_PAUSE) =>
-            {
+            Err(error) if error.class() == ErrorClass::Permanent || wait.pause() => {
                 break error.to_string();
             }
             // The heartbeats fail in the same way, and report that.
@@ -69,14 +129,15 @@ fn may_be_forgotten(task: &HeldTask<'_>) -> bool {
 ///
 /// It gives up if the server refuses to say, or when a stop asks the running tasks to end. The task then counts as held,
 /// since leaving it to another instance would run it again.
-fn await_confirmation(task: &HeldTask<'_>) {
+fn await_confirmation(wait: &mut Wait<'_, '_>) {
+    let task = wait.task;
     let HeldTask { instance, queue, fetched, .. } = task;
     let limit = QUESTION_LIMIT.min(instance.settings.call_limit);
     while !task.is_cancelled() && !fetched.batch.is_lost(fetched.index) && !queue.is_confirmed(&fetched.batch)
     {
         // The heartbeats fail in the same way, and report that.
         let Err(error) = confirm_batch(instance, queue, &fetched.batch, limit) else { return };
-        if !error.may_pass() || instance.interrupting.wait(RETRY_PAUSE) {
+        if !error.may_pass() || wait.pause() {
             return warn_of_doubt(task, &error);
         }
     }

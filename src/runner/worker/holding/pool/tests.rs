@@ -55,3 +55,39 @@ fn more_urgent_entries_are_wanted_until_there_is_one_for_each_worker() {
     });
     assert_eq!(lowest, [1, 1, 1, 5, 9].map(Some));
 }
+
+/// A pool whose workers are all busy. They are the calling thread.
+fn busy_pool(workers: u32) -> Pool {
+    let pool = Pool::default();
+    pool.lock().target = workers;
+    pool.lock().workers = workers;
+    pool.busy.store(workers, Ordering::SeqCst);
+    pool
+}
+
+#[test]
+fn an_absent_worker_makes_room_and_is_surplus_when_it_returns() {
+    let pool = busy_pool(2);
+    let (started, has_started) = bounded(1);
+    let absent = pool.leave_place(1, move || _ = started.send(())).expect("a thread");
+    assert_eq!(has_started.recv_timeout(CAP), Ok(()));
+    assert_eq!((pool.threads(), pool.busy(), pool.idle()), (2, 1, 1));
+
+    drop(absent);
+    assert_eq!((pool.threads(), pool.busy(), pool.idle()), (3, 2, 0));
+    assert!(pool.next_batch().is_none());
+    assert_eq!(pool.threads(), 2);
+}
+
+#[test]
+fn no_worker_is_replaced_beyond_the_bound_or_during_a_stop() {
+    let pool = busy_pool(2);
+    let leave = || pool.leave_place(1, || ()).expect("no error");
+    let first = leave().expect("there is room for one");
+    assert!(leave().is_none());
+
+    drop(first);
+    assert!(leave().is_some());
+    pool.close();
+    assert!(leave().is_none());
+}
