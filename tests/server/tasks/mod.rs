@@ -14,6 +14,7 @@ mod coalescing;
 mod crashes;
 mod dead_letters;
 mod deploys;
+mod distance;
 mod durable;
 pub(crate) mod endings;
 mod expiry;

@@ -55,6 +55,9 @@ pub struct Traffic {
     pub held: usize,
     /// When the last byte came from a client.
     pub last_client_byte: Option<Instant>,
+    /// The most round trips that have followed each other. A request follows every reply that was forwarded before it came, on
+    /// any connection. So calls that overlap count once, which needs a [delay](Proxy::delay) to show.
+    pub round_trips: u64,
 }
 
 /// The bytes of one direction as they arrived, whether or not they were forwarded.
@@ -331,6 +334,8 @@ struct Connection {
     connecting: bool,
     to_server: Pipe,
     to_client: Pipe,
+    /// What [`Traffic::round_trips`] will be, at least, once its last request is answered.
+    round_trip: u64,
 }
 
 /// The state of the proxy's thread.
@@ -425,6 +430,9 @@ impl Pump {
             let own = settings.by_client.get(&connection.source).copied();
             let (to_server, to_client) = own.unwrap_or((settings.to_server, settings.to_client));
             let mut due = connection.to_client.forward(&connection.client, to_client, now);
+            if connection.to_client.sent == Some(now) {
+                self.traffic.round_trips = self.traffic.round_trips.max(connection.round_trip);
+            }
             if !connection.connecting {
                 let other = connection.to_server.forward(&connection.server, to_server, now);
                 due = earliest(due, other);
@@ -510,6 +518,7 @@ impl Pump {
                 connecting: true,
                 to_server: Pipe::default(),
                 to_client: Pipe::default(),
+                round_trip: 0,
             };
             match connect(&connection.server, &target) {
                 Ok(()) | Err(Errno::INPROGRESS) => {}
@@ -561,6 +570,7 @@ impl Connection {
                 count.chunks += 1;
                 if matches!(side, Side::Client) {
                     traffic.last_client_byte = Some(now);
+                    self.round_trip = traffic.round_trips + 1;
                 }
             }
             Err(error) if is_idle(&error) => {}
