@@ -1,7 +1,7 @@
 //! Calls: sending a request to the right server, until each command has its reply.
 //!
 //! An exchange ([`connection`]) writes once and reads once, and [`resend::decide`] says what is sent again. The loop in
-//! [`Connection::complete`] joins the two. Nothing else resends.
+//! [`Connection::resend`] joins the two. Nothing else resends.
 //!
 //! If an idle socket turns out to be closed before anything was written, the exchange opens a new one.
 
@@ -13,6 +13,8 @@ pub(super) mod request;
 pub(super) mod resend;
 mod seeds;
 pub(super) mod size_limit;
+#[cfg(feature = "runner")]
+mod together;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -140,14 +142,29 @@ impl Connection {
         self.call_again(last, &Request::one(key, command), deadline)?.pop()
     }
 
-    /// Sends a request, unless it is `sent` already, and then whatever [`decide`] says. That bounds each kind of resend, and
-    /// nothing is sent after the deadline.
+    /// Sends a request, unless it is `sent` already, and returns the response after any resends.
     fn complete(
         &mut self,
         request: &Request,
         wait: Option<&Cmd>,
-        mut route: Route,
+        route: Route,
         sent: Option<Sent>,
+        deadline: &Deadline,
+    ) -> Response {
+        let whole = Pipeline { request, pending: &request.positions(), wait };
+        let sent = sent.unwrap_or_else(|| self.send(&route, whole, deadline));
+        let attempt = self.receive(sent, &route, whole, deadline);
+        self.resend(request, wait, route, attempt, deadline)
+    }
+
+    /// After a request's first attempt, sends whatever [`decide`] says. That bounds each kind of resend, and nothing is sent
+    /// after the deadline.
+    fn resend(
+        &mut self,
+        request: &Request,
+        wait: Option<&Cmd>,
+        mut route: Route,
+        mut attempt: Attempt,
         deadline: &Deadline,
     ) -> Response {
         let (scope, map) = match &self.connector.endpoint.topology {
@@ -161,9 +178,6 @@ impl Connection {
         let mut refusal_of_replica = None;
         let mut pending = request.positions();
 
-        let whole = Pipeline { request, pending: &pending, wait };
-        let sent = sent.unwrap_or_else(|| self.send(&route, whole, deadline));
-        let mut attempt = self.receive(sent, &route, whole, deadline);
         let given_up = loop {
             let next = decide(&attempt, &pending, scope, &resends);
             resends.note(&next);

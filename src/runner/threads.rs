@@ -10,7 +10,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use super::error::Error;
-use crate::base::{Instant, JoinableThread, PerProcess, locked};
+use crate::base::{Instant, JoinableThread, PerProcess, defer_on_this_thread, locked, must_defer};
 use crate::redis::{Deadline, Waker};
 
 /// The longest single wait, so that no system clock overflows.
@@ -220,6 +220,25 @@ pub(crate) fn run_in_parallel<A: Send, B>(
         }
         Err(_) => (Ok(there()), here()),
     })
+}
+
+/// Calls `call` for all items at the same time, each on its own thread, and returns the results in order.
+pub(crate) fn map_in_parallel<T: Sync, R: Send>(items: &[T], call: &(impl Fn(&T) -> R + Sync)) -> Vec<R> {
+    if items.len() < 2 {
+        return items.iter().map(call).collect();
+    }
+
+    // A new thread takes one half, and each half splits again until every item has a thread.
+    let (first, second) = items.split_at(items.len() / 2);
+    let defers = must_defer();
+    let map_second = || {
+        let _defers = defers.then(defer_on_this_thread);
+        map_in_parallel(second, call)
+    };
+    let thread = thread::Builder::new().name("tr-call".to_owned());
+    let (rest, mut results) = run_in_parallel(thread, map_second, || map_in_parallel(first, call));
+    results.extend(rest.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
+    results
 }
 
 #[cfg(test)]

@@ -60,6 +60,19 @@ impl Attempt {
         Self::new(address, results, has_wait.then_some(Err(error)))
     }
 
+    /// Removes the first results, and returns them as an attempt of their own.
+    #[cfg(feature = "runner")]
+    pub(super) fn take_first(&mut self, count: usize) -> Self {
+        Self {
+            address: self.address.clone(),
+            results: self.results.drain(..count).collect(),
+            wait: None,
+            kept: self.kept.clone(),
+            has_new_user: self.has_new_user,
+            is_outdated: self.is_outdated,
+        }
+    }
+
     /// Replaces the refusals of digests with the results of sending those scripts in full.
     pub(super) fn completed_by(mut self, in_full: Self) -> Self {
         let refusals = self.results.iter_mut().filter(|result| is_refused_digest(result));

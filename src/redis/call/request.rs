@@ -75,6 +75,37 @@ impl Request {
         request
     }
 
+    /// The commands of several requests, which must agree on [packing](Self::pack_lists_at). Each keeps its own order.
+    #[cfg(feature = "runner")]
+    pub(in crate::redis) fn join(requests: &[&Self]) -> Self {
+        let first = requests[0];
+        let mut joined = Self { packed_depth: first.packed_depth, ..Self::about(&first.key).in_any_order() };
+        for request in requests {
+            let offset = joined.bytes.len();
+            let shift = |range: &Range<usize>| range.start + offset..range.end + offset;
+            for (position, CommandSpan { whole, script }) in request.commands.iter().enumerate() {
+                let script = script.as_ref().filter(|_| request.script(position).is_some());
+                let script =
+                    script.map(|script| ScriptSpan { name: script.name + offset, text: shift(&script.text) });
+                joined.commands.push(CommandSpan { whole: shift(whole), script });
+            }
+            joined.bytes.extend_from_slice(&request.bytes);
+        }
+        joined
+    }
+
+    /// Whether its replies need no [packing](Self::pack_lists_at).
+    #[cfg(feature = "runner")]
+    pub(crate) fn has_plain_replies(&self) -> bool {
+        self.packed_depth.is_none()
+    }
+
+    /// How many bytes it has, with its scripts in full.
+    #[cfg(feature = "runner")]
+    pub(crate) fn size(&self) -> usize {
+        self.bytes.len()
+    }
+
     /// Says that the order of the commands does not matter, so that all scripts can be sent as digests. Otherwise only the
     /// last command can, because a refused digest is repeated after the commands that followed it.
     pub(crate) fn in_any_order(self) -> Self {

@@ -4,6 +4,7 @@
 //! server: a new one begins whenever that may have changed, as after a failover.
 
 pub(super) mod pool;
+mod sharing;
 
 use std::borrow::Borrow;
 use std::error::Error as _;
@@ -13,13 +14,14 @@ use std::{io, iter};
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
-use self::pool::{BorrowLimit, ConnectionPool, stopping};
+use self::pool::{BorrowLimit, Borrower, ConnectionPool, Loan, Turn, stopping};
+use self::sharing::{CallBounds, MOST_BYTES, MOST_CALLS};
 use super::reply::{decode, unsigned};
 use crate::base::{Instant, millis, os};
 use crate::redis::{
     CallError, Connection, Deadline, ErrorClass, Generation, Outcome, Reply, Request, Response, Usage, slot,
 };
-use crate::runner::threads::StopSignal;
+use crate::runner::threads::{StopSignal, map_in_parallel};
 
 /// What the task queue needs of its connections.
 pub(in crate::runner::store) static USAGE: Usage = Usage {
@@ -125,6 +127,27 @@ impl BoundedConnection {
         }
     }
 
+    /// Calls `call` for each item, usually a queue, and returns the results in order.
+    ///
+    /// Several items each get a thread, so that their calls [share](sharing) round trips, and a cluster node that hangs uses up no
+    /// other's time. Do not call this within [`on_one_server`], which does not apply to those threads.
+    pub(crate) fn call_each<T: Sync, R: Send>(
+        &mut self,
+        items: &[T],
+        call: impl Fn(&T, &mut Self) -> R + Sync,
+    ) -> Vec<R> {
+        if let [item] = items {
+            return vec![call(item, self)];
+        }
+        map_in_parallel(items, &|item| call(item, &mut self.another()))
+    }
+
+    /// The same pool and bounds, for another thread.
+    fn another(&self) -> Self {
+        let connection = Self::new(Arc::clone(&self.pool), self.borrow_limit, &self.stop, self.call_limit);
+        Self { deadline: self.deadline, ..connection }
+    }
+
     /// Whether the system has refused a descriptor for this long.
     pub(crate) fn is_refused_for(&self, time: Duration) -> bool {
         self.refused_since.is_some_and(|since| since.elapsed() >= time)
@@ -198,7 +221,7 @@ impl BoundedConnection {
 
     /// Sends a request of one command.
     pub(in crate::runner::store) fn request(&mut self, request: &Request) -> Reply {
-        self.request_until(&Arc::clone(&self.stop), self.call_limit, request)
+        self.call(request).pop().expect("one reply for each command")
     }
 
     /// Like [`request`](Self::request), for a command that blocks: with another stop signal and time limit.
@@ -208,7 +231,10 @@ impl BoundedConnection {
         limit: Duration,
         request: &Request,
     ) -> Reply {
-        self.call(stop, limit, request).pop().expect("one reply for each command")
+        let send = |connection: &mut Connection, deadline: &Deadline| {
+            connection.call_and_wait(request, None, deadline)
+        };
+        self.with_connection(stop, limit, request, send).pop().expect("one reply for each command")
     }
 
     /// Sends commands about this key, or others in its slot, in one round trip, and returns a reply for each.
@@ -239,8 +265,26 @@ impl BoundedConnection {
         commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
     ) -> Vec<Reply> {
         commands.into_iter().for_each(|command| request.add(command.borrow()));
-        let stop = Arc::clone(&self.stop);
-        self.call(&stop, self.call_limit, &request)
+        self.call(&request)
+    }
+
+    /// Sends requests that do not depend on each other, and returns the replies to each. That takes one round trip, and one call
+    /// limit, for each server and [`MOST_CALLS`] requests.
+    pub(in crate::runner::store) fn send_each(&mut self, requests: &[Request]) -> Vec<Vec<Reply>> {
+        let mut replies = vec![Vec::new(); requests.len()];
+        let groups = self.pool.endpoint.group_by_server(requests);
+        for positions in groups.iter().flat_map(|group| group.chunks(MOST_CALLS)) {
+            let part = Vec::from_iter(positions.iter().map(|&position| &requests[position]));
+            let end = self.deadline.min(Instant::now() + self.call_limit);
+            let responses = match self.take_loan(&self.stop, end) {
+                Ok(loan) => self.send_together(loan, &part, end),
+                Err(error) => part.iter().map(|_| Err(error.clone())).collect(),
+            };
+            for (&position, response) in positions.iter().zip(responses) {
+                replies[position] = self.accept(&requests[position], response);
+            }
+        }
+        replies
     }
 
     /// Sends a request, runs `meanwhile` while the server works, and returns a reply for each command. The call limit does
@@ -294,10 +338,56 @@ impl BoundedConnection {
         replies
     }
 
-    fn call(&mut self, stop: &StopSignal, limit: Duration, request: &Request) -> Vec<Reply> {
-        self.with_connection(stop, limit, request, |connection, deadline| {
+    /// Sends a request within the call limit, and returns a reply for each command. It may [share](sharing) its round trip.
+    fn call(&mut self, request: &Request) -> Vec<Reply> {
+        // A client's calls have more connections to choose from, and on a cluster no call of a runner waits for one.
+        let may_share = matches!(self.borrow_limit.borrower, Borrower::Runner)
+            && !self.pool.is_cluster()
+            && request.has_plain_replies()
+            && (1..MOST_BYTES).contains(&request.size());
+        if may_share {
+            let response = self.call_with_others(request);
+            return self.accept(request, response);
+        }
+        self.with_connection(&Arc::clone(&self.stop), self.call_limit, request, |connection, deadline| {
             connection.call_and_wait(request, None, deadline)
         })
+    }
+
+    /// Sends a request along with those that wait for a connection, or lets another thread send it.
+    fn call_with_others(&self, request: &Request) -> Result<Response, CallError> {
+        let end = self.deadline.min(Instant::now() + self.call_limit);
+        let generation = self.pinned.as_ref().map(|pinned| pinned.generation);
+        let bounds = CallBounds { end, stop: Arc::clone(&self.stop), generation };
+        let loan = match self.pool.lend(self.borrow_limit, &self.stop, end, Some((request, &bounds)))? {
+            Turn::Own(loan) => loan,
+            Turn::Shared(response) => return response.wait(),
+        };
+
+        // A call that is about to time out must not make others do so.
+        let has_time = Instant::now() + self.call_limit / 4 <= end;
+        let others = if has_time { loan.take_waiting_calls(request, &bounds) } else { Vec::new() };
+        let requests = Vec::from_iter(iter::once(request).chain(others.iter().map(|other| &other.request)));
+        let mut responses = self.send_together(loan, &requests, end);
+        for (other, response) in others.into_iter().zip(responses.drain(1..)) {
+            other.respond(response);
+        }
+        responses.swap_remove(0)
+    }
+
+    /// Sends requests for one server in one round trip, and returns a response to each.
+    fn send_together(
+        &self,
+        loan: Loan<'_>,
+        requests: &[&Request],
+        end: Instant,
+    ) -> Vec<Result<Response, CallError>> {
+        let send =
+            |connection: &mut Connection, deadline: &Deadline| connection.call_together(requests, deadline);
+        match self.use_loan(loan, &self.stop, end, requests, send) {
+            Ok(responses) => responses.into_iter().map(Ok).collect(),
+            Err(error) => requests.iter().map(|_| Err(error.clone())).collect(),
+        }
     }
 
     /// Borrows a connection for `send`, and returns a reply for each command. The limit includes the wait for the
@@ -313,28 +403,53 @@ impl BoundedConnection {
             return Vec::new();
         }
         let end = self.deadline.min(Instant::now() + limit);
-        let replies = self.pool.lend(self.borrow_limit, stop, end).and_then(|mut loan| {
-            let left = end.saturating_duration_since(Instant::now());
-            // A stop interrupts the call through the connection's waker. There is no deadline if it has already come.
-            let deadline = stop.deadline(left, &loan.connection.waker()).ok_or_else(stopping)?;
+        let send = |connection: &mut Connection, deadline: &Deadline| [send(connection, deadline)];
+        let responses =
+            self.take_loan(stop, end).and_then(|loan| self.use_loan(loan, stop, end, &[request], send));
+        self.accept(request, responses.map(|[response]| response))
+    }
 
-            // Within `on_one_server`, the connection's guard refuses to send once the pinned generation has ended. On a
-            // cluster that applies only to requests in the pinned slot. For any other request, this clears the guard.
-            let pinned =
-                self.pinned.as_mut().filter(|pinned| pinned.slot.is_none_or(|slot| slot == request.slot()));
-            loan.connection.guard.only_in =
-                pinned.as_ref().map(|pinned| (Arc::clone(&pinned.key), pinned.generation));
-            let Response { replies, is_outdated, .. } = send(&mut loan.connection, &deadline);
-            if let Some(pinned) = pinned {
-                pinned.has_refused |= is_outdated;
-            }
+    fn take_loan(&self, stop: &StopSignal, end: Instant) -> Result<Loan<'_>, CallError> {
+        match self.pool.lend(self.borrow_limit, stop, end, None)? {
+            Turn::Own(loan) => Ok(loan),
+            Turn::Shared(_) => unreachable!("no call was offered"),
+        }
+    }
 
-            // Tell the pool whether the server could be reached, and give the connection back.
-            loan.note_outage(&replies);
-            loan.keep(&self.stop);
-            Ok(replies)
-        });
-        self.note_descriptor_refusal(replies.unwrap_or_else(|error| vec![Err(error); request.len()]))
+    /// Lets `send` execute these requests on a borrowed connection, and gives that back. Fails if the stop has come.
+    fn use_loan<R: AsRef<[Response]>>(
+        &self,
+        mut loan: Loan<'_>,
+        stop: &StopSignal,
+        end: Instant,
+        requests: &[&Request],
+        send: impl FnOnce(&mut Connection, &Deadline) -> R,
+    ) -> Result<R, CallError> {
+        let left = end.saturating_duration_since(Instant::now());
+        // A stop interrupts the call through the connection's waker. There is no deadline if it has already come.
+        let deadline = stop.deadline(left, &loan.connection.waker()).ok_or_else(stopping)?;
+
+        // Within `on_one_server`, the connection's guard refuses to send once the pinned generation has ended. On a
+        // cluster that applies only to a round trip with the pinned slot. For any other, this clears the guard.
+        let has_slot = |slot| requests.iter().any(|request| request.slot() == slot);
+        let pinned = self.pinned.as_ref().filter(|pinned| pinned.slot.is_none_or(has_slot));
+        loan.connection.guard.only_in = pinned.map(|pinned| (Arc::clone(&pinned.key), pinned.generation));
+        let responses = send(&mut loan.connection, &deadline);
+
+        // Tell the pool whether the server could be reached, and give the connection back.
+        loan.note_outage(&responses.as_ref()[0].replies);
+        loan.keep(&self.stop);
+        Ok(responses)
+    }
+
+    /// Notes what a response says about the connection, and returns a reply for each command.
+    fn accept(&mut self, request: &Request, response: Result<Response, CallError>) -> Vec<Reply> {
+        if let (Some(pinned), Ok(response)) = (&mut self.pinned, &response) {
+            pinned.has_refused |= response.is_outdated;
+        }
+        let replies =
+            response.map_or_else(|error| vec![Err(error); request.len()], |response| response.replies);
+        self.note_descriptor_refusal(replies)
     }
 
     /// Notes whether the system refused a descriptor, and passes the replies on.

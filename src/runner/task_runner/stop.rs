@@ -11,9 +11,9 @@ use crate::base::{Instant, locked, log, millis};
 use crate::runner::backoff::LONGEST_PAUSE;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::BoundedConnection;
-use crate::runner::threads::{GracePeriod, run_in_parallel};
+use crate::runner::threads::{GracePeriod, map_in_parallel, run_in_parallel};
 use crate::runner::worker::holding::returns;
-use crate::runner::worker::instance::queue::{QueueState, all_of};
+use crate::runner::worker::instance::queue::QueueState;
 use crate::runner::worker::instance::{Instance, QueueSchedules};
 use crate::runner::worker::upkeep;
 use crate::runner::worker::upkeep::history;
@@ -221,7 +221,7 @@ impl TaskRunner {
 
         let flush =
             |queue: &QueueState| (!queue.settler.flush(deadline)).then(|| Self::not_acknowledged(queue));
-        self.instance.call_each(queues, &flush).into_iter().flatten().collect()
+        map_in_parallel(queues, &flush).into_iter().flatten().collect()
     }
 
     /// The error for tasks that have ended and could not be acknowledged.
@@ -238,8 +238,8 @@ impl TaskRunner {
     fn return_entries(&self) -> Result<(), Error> {
         let (instance, consumers) = (&self.instance, self.instance.consumers());
         let deadline = Instant::now() + instance.settings.call_limit;
-        Result::from_iter(instance.call_each(&instance.queues, &|queue| {
-            returns::return_all(instance, queue, &mut self.connection(deadline), &consumers)
+        Result::from_iter(self.connection(deadline).call_each(&instance.queues, |queue, connection| {
+            returns::return_all(instance, queue, connection, &consumers)
         }))
     }
 
@@ -247,20 +247,14 @@ impl TaskRunner {
     fn leave(&self, deadline: Instant) -> Result<(), Error> {
         let (instance, consumers) = (&self.instance, self.instance.consumers());
         let connect = || self.connection(deadline);
-        // Where the queues take turns, cleaning up one must not use the time for the entries of the next.
-        let is_parallel = instance.has_watchers();
-        let clean_up = |queue: &QueueState| returns::delete_consumers(queue, &mut connect(), &consumers);
-        let leave_queue = |queue: &QueueState| {
-            returns::return_all(instance, queue, &mut connect(), &consumers)
-                .and(returns::return_running(instance, queue, &mut connect()))
-                .and(if is_parallel { clean_up(queue) } else { Ok(()) })
+        let leave_queue = |queue: &QueueState, connection: &mut BoundedConnection| {
+            returns::return_all(instance, queue, connection, &consumers)
+                .and(returns::return_running(instance, queue, connection))
+                .and(returns::delete_consumers(queue, connection, &consumers))
         };
-        let leave_queues = || {
-            Result::<(), _>::from_iter(instance.call_each(&instance.queues, &leave_queue))
-                .and(if is_parallel { Ok(()) } else { all_of(&instance.queues, clean_up) })
+        let withdraw = |(store, _): &QueueSchedules, connection: &mut BoundedConnection| {
+            store.session(connection).schedules().withdraw(&instance.id)
         };
-        let withdraw =
-            |(store, _): &QueueSchedules| store.session(&mut connect()).schedules().withdraw(&instance.id);
         let remove_record = || {
             let mut connection = connect();
             // A poll that hangs must leave time for the remaining calls.
@@ -269,10 +263,10 @@ impl TaskRunner {
         };
         // All of them are tried, even if the first one fails.
         let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 5] = [
-            &leave_queues,
+            &|| Result::from_iter(connect().call_each(&instance.queues, leave_queue)),
             &|| upkeep::report_timings(instance, &mut connect()),
             &remove_record,
-            &|| Result::from_iter(instance.call_each(&instance.schedules, &withdraw)),
+            &|| Result::from_iter(connect().call_each(&instance.schedules, withdraw)),
             &|| {
                 // A few runs missing from a chart do not make the stop a failure.
                 history::record_runs(instance, &mut connect())
@@ -283,8 +277,9 @@ impl TaskRunner {
         Result::from_iter(instance.call_each(&steps, &|step| step())).inspect(|()| {
             self.warn_of_stranded_retries(&mut connect());
             self.report_stranded_outboxes(&mut connect());
-            instance
-                .call_each(&instance.queues, &|queue| returns::return_late(instance, queue, &mut connect()));
+            connect().call_each(&instance.queues, |queue, connection| {
+                returns::return_late(instance, queue, connection)
+            });
         })
     }
 
@@ -297,9 +292,10 @@ impl TaskRunner {
 
     /// Reports the outboxes that no instance is left to forward. The stop has succeeded even if these calls fail.
     fn report_stranded_outboxes(&self, connection: &mut BoundedConnection) {
-        for QueueState { store, upkeep, .. } in &self.instance.queues {
-            if upkeep.may_have_records()
-                && store.session(connection).outbox().has_messages().unwrap_or(false)
+        let queues =
+            Vec::from_iter(self.instance.queues.iter().filter(|queue| queue.upkeep.may_have_records()));
+        connection.call_each(&queues, |QueueState { store, .. }, connection| {
+            if store.session(connection).outbox().has_messages().unwrap_or(false)
                 && store.session(connection).instances().count().is_ok_and(|instances| instances.count == 0)
             {
                 let what = format!(
@@ -309,16 +305,20 @@ impl TaskRunner {
                 );
                 self.instance.callbacks.report(Error::new(ErrorKind::Transient, what));
             }
-        }
+        });
     }
 
     /// Warns if Go instances may go on working on the queue while nobody moves its retries. They always name their queue.
     fn warn_of_stranded_retries(&self, connection: &mut BoundedConnection) {
         let store = &self.instance.store;
+        let mut stores = self.instance.stores();
+        stores.retain(|store| store.options.has_prefix());
         // The stop has succeeded even if these calls fail.
-        if self.instance.stores().iter().any(|store| {
-            store.options.has_prefix() && store.session(connection).retries().exist().unwrap_or(false)
-        }) && store.session(connection).instances().count().is_ok_and(|instances| instances.count == 0)
+        let have_retries = connection.call_each(&stores, |store, connection| {
+            store.session(connection).retries().exist().unwrap_or(false)
+        });
+        if have_retries.contains(&true)
+            && store.session(connection).instances().count().is_ok_and(|instances| instances.count == 0)
         {
             log::warn!(
                 "group {:?}: the last Rust instance has stopped while failed tasks wait for a retry; they wait until one \

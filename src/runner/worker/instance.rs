@@ -33,7 +33,7 @@ use crate::runner::shared::schedule_watch::ScheduleWatch;
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::{BoundedConnection, QueueStore, Topic};
-use crate::runner::threads::{StopSignal, run_in_parallel};
+use crate::runner::threads::{StopSignal, map_in_parallel};
 
 /// The state of one task runner.
 pub(crate) struct Instance {
@@ -130,24 +130,18 @@ impl Instance {
         self.store.keys.consumer(&self.host, 0)
     }
 
-    /// Calls `call` for each item, usually a queue, and returns the results in order. On a cluster the calls run in
-    /// parallel, so that a hung node cannot use up the time of the others.
+    /// Calls `call` for each item, and returns the results in order. On a cluster the calls run in parallel, so that a hung node
+    /// cannot use up the time of the others.
     pub(crate) fn call_each<T: Sync, R: Send>(
         &self,
         items: &[T],
         call: &(impl Fn(&T) -> R + Sync),
     ) -> Vec<R> {
-        if items.len() < 2 || self.store.reads_queues_together() {
-            return items.iter().map(call).collect();
+        if self.store.reads_queues_together() {
+            items.iter().map(call).collect()
+        } else {
+            map_in_parallel(items, call)
         }
-
-        // A new thread takes one half, and each half splits again until every item has a thread.
-        let (first, second) = items.split_at(items.len() / 2);
-        let thread = std::thread::Builder::new().name("tr-call".to_owned());
-        let (rest, mut results) =
-            run_in_parallel(thread, || self.call_each(second, call), || self.call_each(first, call));
-        results.extend(rest.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
-        results
     }
 
     /// Wakes whoever acts on a topic.

@@ -33,7 +33,6 @@ use self::overdue::end_overdue_tasks;
 use self::poll::PollState;
 use self::records::maintain_records;
 use super::instance::Instance;
-use super::instance::queue::all_of;
 use crate::base::{Instant, log};
 use crate::election::{self, Event};
 use crate::runner::error::{Error, ErrorKind};
@@ -212,9 +211,10 @@ impl InstanceChores<'_> {
         if is_due {
             // Marks this instance's start. If definitions of a schedule differ, the instance that started last wins.
             let is_first = declared.is_none();
-            all_of(&instance.schedules, |(store, schedules)| {
+            let results = connection.call_each(&instance.schedules, |(store, schedules), connection| {
                 store.session(connection).schedules().declare(&instance.id, schedules, is_first)
-            })?;
+            });
+            Result::<(), _>::from_iter(results)?;
             *declared = Some(LastDeclaration { at: now, interruptions });
         }
         Ok(now + CHECK_INTERRUPTIONS_EVERY)

@@ -13,8 +13,9 @@ use std::thread::{self, Thread};
 use std::time::Duration;
 
 use super::USAGE;
+use super::sharing::{AwaitedResponse, CallBounds, MOST_BYTES, MOST_CALLS, WaitingCall};
 use crate::base::{Backoff, Instant, OutageGate, PerProcess, locked};
-use crate::redis::{CallError, Connection, Endpoint, Outcome, Reply, ServerChanges};
+use crate::redis::{CallError, Connection, Endpoint, Outcome, Reply, Request, ServerChanges};
 use crate::runner::threads::StopSignal;
 
 /// How often a waiting caller checks its stop signal.
@@ -41,7 +42,7 @@ pub(crate) struct BorrowLimit {
 /// Opens connections as they are needed, and serves waiting callers in order.
 #[derive(Debug)]
 pub(crate) struct ConnectionPool {
-    endpoint: Endpoint,
+    pub(super) endpoint: Endpoint,
     state: PerProcess<Mutex<Connections>>,
     pub(crate) changes: Arc<ServerChanges>,
 }
@@ -52,14 +53,29 @@ struct Connections {
     idle: Vec<(Connection, Instant)>,
     /// How many are lent out, indexed by [`Borrower`].
     lent: [u32; 2],
-    /// Each caller, with the limit of its kind.
-    waiting: VecDeque<(Thread, Borrower, u32)>,
+    waiting: VecDeque<Caller>,
     /// When an additional connection last failed to open. See [`GROWTH_PAUSE`].
     refused_at: Option<Instant>,
     /// The error that a runner's calls share. Unused on a cluster, where other nodes may work.
     outage: OutageGate<CallError>,
     /// The runner is stopping, so errors are no longer shared.
     is_stopping: bool,
+}
+
+/// A thread that waits for a connection.
+#[derive(Debug)]
+struct Caller {
+    thread: Thread,
+    borrow_limit: BorrowLimit,
+    /// Its call, if another thread may send that.
+    call: Option<WaitingCall>,
+}
+
+/// How a wait for a connection has ended.
+pub(super) enum Turn<T> {
+    Own(T),
+    /// Another thread has taken the call.
+    Shared(AwaitedResponse),
 }
 
 /// A borrowed connection. It is closed unless the borrower calls [`keep`](Self::keep).
@@ -98,12 +114,16 @@ impl ConnectionPool {
     ///
     /// If a connection fails to open while others are lent out, it waits for one of those. Fails if that wait ends without a
     /// connection, if `stop` is set meanwhile, or with the shared error of an outage.
-    pub(crate) fn lend(
+    ///
+    /// While this thread waits, another may [take](Loan::take_waiting_calls) the call that it `offers`.
+    pub(super) fn lend(
         &self,
-        BorrowLimit { borrower, limit }: BorrowLimit,
+        borrow_limit: BorrowLimit,
         stop: &StopSignal,
         end: Instant,
-    ) -> Result<Loan<'_>, CallError> {
+        offers: Option<(&Request, &CallBounds)>,
+    ) -> Result<Turn<Loan<'_>>, CallError> {
+        let borrower = borrow_limit.borrower;
         let connections = self.state.get();
         // During an outage, a runner's call fails here with the shared error. A client's caller does not try again by
         // itself, so it always gets an attempt of its own.
@@ -116,7 +136,11 @@ impl ConnectionPool {
         let last_start = now + end.saturating_duration_since(now) / 4 * 3;
         // Why an additional connection last failed to open. It is the error if no other becomes free in time.
         let mut refusal = None;
-        while let Some(mut state) = Self::wait_for_turn(connections, borrower, limit, stop, last_start) {
+        while let Some(turn) = Self::wait_for_turn(connections, borrow_limit, stop, last_start, offers) {
+            let mut state = match turn {
+                Turn::Own(state) => state,
+                Turn::Shared(response) => return Ok(Turn::Shared(response)),
+            };
             // Count the loan under the lock, and then release that, since opening can block. Dropping `permit` undoes the
             // count.
             let idle = state.idle.pop().map(|(connection, _)| connection);
@@ -125,7 +149,7 @@ impl ConnectionPool {
             wake_next(state);
             let permit = LoanPermit { pool: self, connections, borrower };
             match self.open(idle, is_additional, stop, end) {
-                Ok(connection) => return Ok(Loan { connection, permit }),
+                Ok(connection) => return Ok(Turn::Own(Loan { connection, permit })),
                 // There is no other connection to wait for, or no time to wait.
                 Err(error) if !is_additional || Instant::now() >= end => return Err(error),
                 // The server may be at `maxclients`, while the open connections work. So wait in line again for one of them.
@@ -184,29 +208,46 @@ impl ConnectionPool {
         Ok(connection)
     }
 
-    /// Waits in line until this thread may borrow a connection, and returns the locked state. Returns `None` if `end` or
-    /// the stop comes first.
+    /// Waits in line until this thread may borrow a connection, and then returns the locked state, or until another thread has
+    /// taken the call that it `offers`. Returns `None` if `end` or the stop comes first.
     fn wait_for_turn<'a>(
         connections: &'a Mutex<Connections>,
-        borrower: Borrower,
-        limit: u32,
+        borrow_limit: BorrowLimit,
         stop: &StopSignal,
         end: Instant,
-    ) -> Option<MutexGuard<'a, Connections>> {
+        mut offers: Option<(&Request, &CallBounds)>,
+    ) -> Option<Turn<MutexGuard<'a, Connections>>> {
         let mut state = locked(connections);
         let id = thread::current().id();
-        state.waiting.push_back((thread::current(), borrower, limit));
+        state.waiting.push_back(Caller { thread: thread::current(), borrow_limit, call: None });
+        let mut awaited = None;
         loop {
+            let Some(position) = state.waiting.iter().position(|caller| caller.thread.id() == id) else {
+                return awaited.map(Turn::Shared);
+            };
             let is_next = state.next_caller().is_some_and(|next| next.id() == id);
             let left = end.saturating_duration_since(Instant::now());
             if is_next || left.is_zero() || stop.is_set() {
-                state.waiting.retain(|(thread, ..)| thread.id() != id);
-                return is_next.then_some(state);
+                state.waiting.remove(position);
+                return is_next.then_some(Turn::Own(state));
+            }
+
+            // The request is copied only now, since most callers need not wait.
+            if let Some((request, bounds)) = offers.take() {
+                let (call, response) = WaitingCall::new(request, bounds);
+                state.waiting[position].call = Some(call);
+                awaited = Some(response);
             }
             drop(state);
             thread::park_timeout(left.min(STOP_CHECK));
             state = locked(connections);
         }
+    }
+
+    /// How many callers wait for a connection.
+    #[cfg(test)]
+    pub(super) fn waiting(&self) -> usize {
+        self.lock().waiting.len()
     }
 
     fn lock(&self) -> MutexGuard<'_, Connections> {
@@ -241,13 +282,34 @@ impl Connections {
     fn next_caller(&self) -> Option<&Thread> {
         let may_open =
             || !self.is_any_lent() || self.refused_at.is_none_or(|at| at.elapsed() >= GROWTH_PAUSE);
-        let (thread, ..) =
-            self.waiting.iter().find(|(_, borrower, limit)| self.lent[*borrower as usize] < *limit)?;
-        (!self.idle.is_empty() || may_open()).then_some(thread)
+        let is_below = |BorrowLimit { borrower, limit }| self.lent[borrower as usize] < limit;
+        let caller = self.waiting.iter().find(|caller| is_below(caller.borrow_limit))?;
+        (!self.idle.is_empty() || may_open()).then_some(&caller.thread)
     }
 }
 
 impl Loan<'_> {
+    /// Takes the waiting calls that can share a round trip with this request. The borrower must respond to each.
+    pub(super) fn take_waiting_calls(&self, request: &Request, bounds: &CallBounds) -> Vec<WaitingCall> {
+        let mut calls = Vec::new();
+        let mut bytes = request.size();
+        let mut state = locked(self.permit.connections);
+        state.waiting.retain_mut(|caller| {
+            let has_room = |call: &WaitingCall| {
+                calls.len() + 1 < MOST_CALLS && bytes + call.request.size() <= MOST_BYTES
+            };
+            let Some(call) = caller.call.take_if(|call| has_room(call) && bounds.keeps(&call.bounds)) else {
+                return true;
+            };
+            bytes += call.request.size();
+            calls.push(call);
+            false
+        });
+        // The caller whose turn had come may be among them.
+        wake_next(state);
+        calls
+    }
+
     /// Begins or continues an outage if the call with these replies could not connect. Any other result ends the outage.
     pub(crate) fn note_outage(&self, replies: &[Reply]) {
         let pool = self.permit.pool;

@@ -8,7 +8,6 @@ use crossbeam_channel::Sender;
 use super::server::KnownServer;
 use crate::base::Instant;
 use crate::redis::Generation;
-use crate::runner::error::Error;
 use crate::runner::shared::fetched::{Confirmation, EntryBatch, FetchedBatches};
 use crate::runner::shared::wakeups::Wakeups;
 use crate::runner::store::QueueStore;
@@ -90,9 +89,4 @@ impl QueueState {
     pub(crate) fn heartbeat_interval(&self) -> Duration {
         (self.store.options.reclaim_delay / 3).min(LONGEST_HEARTBEAT_INTERVAL)
     }
-}
-
-/// Calls `each` for every queue, even after one has failed. Returns the first error.
-pub(crate) fn all_of<T>(queues: &[T], each: impl FnMut(&T) -> Result<(), Error>) -> Result<(), Error> {
-    queues.iter().map(each).fold(Ok(()), Result::and)
 }

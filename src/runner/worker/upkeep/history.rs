@@ -11,7 +11,7 @@ use crate::runner::error::Error;
 use crate::runner::model::RunReport;
 use crate::runner::store::{BoundedConnection, EndedRuns};
 use crate::runner::worker::instance::Instance;
-use crate::runner::worker::instance::queue::{QueueState, all_of};
+use crate::runner::worker::instance::queue::QueueState;
 
 pub(super) const RECORD_RUNS_EVERY: Duration = Duration::from_secs(3);
 /// A shorter run is not reported while it is in progress.
@@ -32,16 +32,18 @@ pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnectio
         }
     }
 
-    all_of(&instance.queues, |queue| {
-        let ended = &ended[queue.index];
+    let mut reports = Vec::new();
+    for (queue, ended) in instance.queues.iter().zip(ended) {
         let running = long_runs(instance, queue);
         // If the last report listed runs in progress, even an empty report must be sent, to clear them.
         let had_running = queue.upkeep.swap_reported_runs(!running.is_empty());
-        if ended.is_empty() && running.is_empty() && !had_running {
-            return Ok(());
+        if !ended.is_empty() || !running.is_empty() || had_running {
+            reports.push((queue, ended, running));
         }
-        queue.store.session(connection).history().record_runs(ended, &instance.host, &running)
-    })
+    }
+    Result::from_iter(connection.call_each(&reports, |(queue, ended, running), connection| {
+        queue.store.session(connection).history().record_runs(ended, &instance.host, running)
+    }))
 }
 
 /// A queue's runs that have been in progress for at least [`LONG_RUN`]: at most `MAX_REPORTED`, the oldest first.

@@ -10,16 +10,20 @@ use std::time::Duration;
 
 use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::store::BoundedConnection;
+use crate::runner::store::{BoundedConnection, need_upkeep};
 use crate::runner::worker::instance::Instance;
-use crate::runner::worker::instance::queue::{QueueState, all_of};
+use crate::runner::worker::instance::queue::QueueState;
 
 /// The interval while a queue has records. It also bounds the wait after another instance died while forwarding.
 const UPKEEP_EVERY: Duration = Duration::from_secs(2);
 /// The interval while no queue has any, in case a notification was lost.
 const IDLE_CHECK_EVERY: Duration = Duration::from_secs(5 * 60);
-/// How long forwarding, or releasing locks, may keep the other chores waiting.
-const TIME_PER_STEP: Duration = Duration::from_millis(50);
+/// For how many round trips forwarding, or releasing locks, may keep the other chores waiting. With fewer, most would go to
+/// starting and ending the step.
+const ROUND_TRIPS_PER_STEP: u32 = 8;
+/// The bounds of that time.
+const SHORTEST_STEP: Duration = Duration::from_millis(50);
+const LONGEST_STEP: Duration = Duration::from_millis(400);
 
 /// Maintains the records, locks and outbox of every queue, even if one fails. Returns the earliest time at which a queue
 /// needs that again, or the first error.
@@ -27,12 +31,23 @@ pub(super) fn maintain_records(
     instance: &Instance,
     connection: &mut BoundedConnection,
 ) -> Result<Instant, Error> {
-    let mut until_next = IDLE_CHECK_EVERY;
-    all_of(&instance.queues, |queue| {
-        until_next = until_next.min(maintain_queue(instance, queue, connection)?);
-        Ok(())
-    })?;
-    Ok(Instant::now() + until_next)
+    let began = Instant::now();
+    let needs = need_upkeep(connection, &instance.stores());
+    let time_per_step = (began.elapsed() * ROUND_TRIPS_PER_STEP).clamp(SHORTEST_STEP, LONGEST_STEP);
+
+    let mut queues = Vec::new();
+    for (queue, needs_upkeep) in instance.queues.iter().zip(&needs) {
+        if let &Ok(needs_upkeep) = needs_upkeep {
+            queue.upkeep.records_checked(needs_upkeep);
+            queues.extend(needs_upkeep.then_some(queue));
+        }
+    }
+    let pauses = connection
+        .call_each(&queues, |queue, connection| maintain_queue(instance, queue, connection, time_per_step));
+
+    Result::<Vec<_>, _>::from_iter(needs)?;
+    let until_next = Result::<Vec<_>, _>::from_iter(pauses)?.into_iter().min();
+    Ok(Instant::now() + until_next.unwrap_or(IDLE_CHECK_EVERY))
 }
 
 /// Deletes a queue's expired records and finished tasks, releases the locks of its ended tasks, and forwards its outbox.
@@ -43,14 +58,9 @@ fn maintain_queue(
     instance: &Instance,
     queue: &QueueState,
     connection: &mut BoundedConnection,
+    time_per_step: Duration,
 ) -> Result<Duration, Error> {
     let mut session = queue.store.session(connection);
-    let needs_upkeep = session.records().needs_upkeep()?;
-    queue.upkeep.records_checked(needs_upkeep);
-    if !needs_upkeep {
-        return Ok(IDLE_CHECK_EVERY);
-    }
-
     let pruned = session.records().prune()?;
     for id in pruned.expired_batches {
         let what = format!(
@@ -62,9 +72,9 @@ fn maintain_queue(
 
     // Locks come before the outbox, so that a unique follow-up finds its lock free. An error in releasing them is returned
     // only at the end, so that it does not hold up the other steps.
-    let has_more_locks = session.locks().release_ended(TIME_PER_STEP);
+    let has_more_locks = session.locks().release_ended(time_per_step);
     let report = |error| instance.report_unless(&instance.exiting, error);
-    let has_more_messages = session.outbox().forward(&mut queue.upkeep.forwarder(), TIME_PER_STEP, report)?;
+    let has_more_messages = session.outbox().forward(&mut queue.upkeep.forwarder(), time_per_step, report)?;
     let has_more_finished = session.finished().prune()?;
 
     let has_more = has_more_locks? || pruned.has_more || has_more_finished || has_more_messages;
