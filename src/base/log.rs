@@ -109,7 +109,7 @@ const FIXED_TARGETS: &[(&str, &str, &str)] = &[
     (RUNTIME, "settings", "taskrunner::election::runtime::settings"),
     (RUNTIME, "stop", "taskrunner::election::runtime::stop"),
     (RUNTIME, "warnings", "taskrunner::election::runtime::warnings"),
-    (WORKER, "intake::fetch", "taskrunner::runner::worker::fetch"),
+    (WORKER, "intake::reader", "taskrunner::runner::worker::fetch"),
     (WORKER, "intake::state", "taskrunner::runner::worker::queue"),
     (WORKER, "holding::heartbeat", "taskrunner::runner::worker::heartbeat"),
     (WORKER, "holding::returns", "taskrunner::runner::worker::returns"),
@@ -285,7 +285,7 @@ mod tests {
     fn the_worker_keeps_its_released_targets() {
         // When code moves, only the first column changes.
         let released = [
-            ("intake::fetch", "fetch"),
+            ("intake::reader", "fetch"),
             ("intake::state", "queue"),
             ("holding::heartbeat", "heartbeat"),
             ("holding::returns", "returns"),

@@ -279,7 +279,7 @@ const MAX_QUEUES: usize = 100;
 /// The most entries that one fetch asks for.
 const MAX_BATCH: u32 = 100_000;
 /// A server counts as far away if a round trip takes at least this long.
-const FAR_ROUND_TRIP: Duration = Duration::from_micros(500);
+pub(crate) const FAR_ROUND_TRIP: Duration = Duration::from_micros(500);
 /// The most entries that are read without a script that counts their bytes.
 pub(crate) const MAX_PLAIN_READ: u32 = 100;
 /// One command acknowledges a whole fetch, and must have fewer than 3,000 arguments.

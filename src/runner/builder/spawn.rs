@@ -11,6 +11,7 @@ use crate::runner::threads::{StopSignal, Threads};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::intake::fetch;
 use crate::runner::worker::intake::reclaim;
+use crate::runner::worker::intake::watch;
 use crate::runner::worker::running;
 use crate::runner::worker::upkeep;
 
@@ -100,7 +101,7 @@ fn spawn_fetchers(instance: &Arc<Instance>, threads: &Threads) -> Result<(), Err
         })?;
         if let Some(consumer) = watcher.clone() {
             spawn_connected(instance, threads, "tr-watch", false, move |instance, connection| {
-                fetch::watch(instance, &instance.queues[index], &consumer, connection);
+                watch::watch(instance, &instance.queues[index], &consumer, connection);
             })?;
         }
     }

@@ -1,4 +1,4 @@
-//! Which queue an instance fetches from next.
+//! In which order an instance fetches from its queues.
 
 /// What one task of a queue with weight 1 adds to its position.
 const STEP: u128 = 1 << 64;
@@ -18,14 +18,9 @@ impl Turns {
         Self { positions: vec![0; weights.len()], weights, is_strict }
     }
 
-    /// Which of the queues that have tasks goes next.
-    pub(crate) fn next(&self, ready: impl Iterator<Item = usize>) -> Option<usize> {
-        ready.min_by_key(|&queue| (self.positions[queue], u32::MAX - self.weights[queue]))
-    }
-
-    /// Whether `queue` could go before `other`, so that it is worth checking for tasks.
-    pub(crate) fn may_precede(&self, queue: usize, other: usize) -> bool {
-        self.next([queue, other].into_iter()) == Some(queue)
+    /// Puts queues into the order of their turns.
+    pub(crate) fn sort(&self, queues: &mut [usize]) {
+        queues.sort_unstable_by_key(|&queue| (self.positions[queue], u32::MAX - self.weights[queue], queue));
     }
 
     /// An empty queue owes nothing, and no queue owes more than `most_held` tasks: as many as the instance would now hold.
@@ -55,7 +50,9 @@ mod tests {
     fn shares(turns: &mut Turns, ready: &[usize], fetches: usize) -> [usize; 3] {
         let mut shares = [0; 3];
         for _ in 0..fetches {
-            let queue = turns.next(ready.iter().copied()).expect("one is ready");
+            let mut order = ready.to_vec();
+            turns.sort(&mut order);
+            let queue = order[0];
             turns.fetched(queue, 1);
             shares[queue] += 1;
         }
@@ -85,6 +82,5 @@ mod tests {
         let mut turns = Turns::new(vec![1, 6, 3], true);
         assert_eq!(shares(&mut turns, &[0, 1, 2], 10), [0, 10, 0]);
         assert_eq!(shares(&mut turns, &[0, 2], 10), [0, 0, 10]);
-        assert!(turns.may_precede(1, 2) && !turns.may_precede(0, 2));
     }
 }

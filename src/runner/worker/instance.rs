@@ -223,6 +223,11 @@ impl Instance {
         self.failed_task_callback.is_some() || self.hooks.dead_letter.is_some()
     }
 
+    /// Whether [`identify_server`](Self::identify_server) has to ask.
+    pub(super) fn must_identify_server(&self, queue: &QueueState) -> bool {
+        self.has_failure_callback() && !queue.server.is_known_in(queue.store.generation())
+    }
+
     /// Makes sure that the server is known before it delivers entries, if a late worker will need that. It takes one round trip
     /// in each generation.
     pub(super) fn identify_server(
@@ -230,7 +235,7 @@ impl Instance {
         queue: &QueueState,
         connection: &mut BoundedConnection,
     ) -> Result<(), CallError> {
-        if self.has_failure_callback() && !queue.server.is_known_in(queue.store.generation()) {
+        if self.must_identify_server(queue) {
             queue.server.ask(&queue.store, connection)?;
         }
         Ok(())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
-use harness::{CAP, Server, eventually};
+use harness::{CAP, Proxy, Server, eventually};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Queue, Task, TaskRunner};
 
 use super::QueueFixture;
@@ -71,6 +71,42 @@ fn in_strict_priority_a_queue_waits_for_all_higher_ones() {
         }
         runner.stop(CAP).expect("it stops");
     });
+}
+
+/// A server, and a proxy through which it is far enough away for each fetch to read several queues.
+fn distant_server() -> (Server, Proxy) {
+    let server = Server::start();
+    let proxy = Proxy::to(&server);
+    proxy.delay(Duration::from_micros(500));
+    (server, proxy)
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_fetch_from_several_queues_keeps_their_weights() {
+    let (server, proxy) = distant_server();
+    NAMES.iter().for_each(|queue| fill(&server.url(), queue, 2000));
+    let (_runner, queues) = start(three_queues(&proxy.url()).add_queue("empty").batch(20));
+    let shares = shares(&queues, 2000);
+    assert!(matches!(shares, [1080..=1320, 500..=700, 120..=280]), "{shares:?}");
+}
+
+#[test]
+fn a_fetch_from_several_queues_keeps_their_priorities() {
+    let (server, proxy) = distant_server();
+    NAMES.iter().for_each(|queue| fill(&server.url(), queue, 100));
+    let (_runner, queues) = start(three_queues(&proxy.url()).strict_priority().workers(1));
+    assert_eq!([(); 3].map(|()| shares(&queues, 100)), [[100, 0, 0], [0, 100, 0], [0, 0, 100]]);
+}
+
+#[test]
+fn a_broken_queue_holds_up_no_other_that_is_fetched_with_it() {
+    let (server, proxy) = distant_server();
+    server.command(&["SET", "shop:queue", "no stream"]);
+    fill(&server.url(), "urgent", 5);
+    fill(&server.url(), "bulk", 100);
+    let (_runner, queues) = start(three_queues(&proxy.url()));
+    assert_eq!(shares(&queues, 105), [5, 0, 100]);
 }
 
 #[test]

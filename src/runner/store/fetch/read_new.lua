@@ -1,30 +1,26 @@
 -- Reads undelivered entries until it has enough of them, or enough bytes. XREADGROUP can only count entries.
--- KEYS: stream.
--- ARGV: group, consumer, most entries, the bytes after which it stops.
+-- It reads the streams in order, and goes on to the next only once a stream is empty or has given the most that it may.
+-- KEYS: the streams.
+-- ARGV: group, consumer, most entries, the bytes after which it stops; then optionally for each stream its most entries, and
+-- how many to read in its first step.
 -- Returns a list of all their strings (each entry's id, then its fields' names and values), followed by each entry's number
--- of fields. The reply is flat because the server needs far longer for a nested table than for a string.
+-- of fields. EMPTIED or CAPPED follows the entries of each stream that it has finished. The reply is flat because the server
+-- needs far longer for a nested table than for a string.
 
-local stream = KEYS[1]
-local group, consumer, most, bytes_left = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
+local group, consumer, entries_left, bytes_left = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
 
 -- The server holds up to four copies of what a script reads, so this is a fifth of a plain read.
-local STEP = 20
+local LARGEST_STEP = 20
+local EMPTIED, CAPPED = -1, -2
 
 local strings, string_count = {}, 0
-local reply, entry_count = {strings}, 0
+local reply, reply_count = {strings}, 1
 
-while entry_count < most and bytes_left > 0 do
-  local step = math.min(STEP, most - entry_count)
-  -- An error must not hide the entries that are delivered already. The next call meets it again.
-  local call = entry_count == 0 and redis.call or redis.pcall
-  local found = call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', step, 'STREAMS', stream, '>')
-  local entries = found and found[1] and found[1][2]
-  if not (entries and entries[1]) then break end
-
+local function add_entries(entries)
   for i = 1, #entries do
     local id, fields = entries[i][1], entries[i][2]
-    entry_count = entry_count + 1
-    reply[1 + entry_count] = #fields == 2 and 1 or math.floor(#fields / 2)
+    reply_count = reply_count + 1
+    reply[reply_count] = #fields == 2 and 1 or math.floor(#fields / 2)
 
     string_count = string_count + 1
     strings[string_count] = id
@@ -35,5 +31,34 @@ while entry_count < most and bytes_left > 0 do
       bytes_left = bytes_left - #name_or_value
     end
   end
+  entries_left = entries_left - #entries
+end
+
+-- Reads up to `most` entries of a stream, in steps that double. Returns EMPTIED or CAPPED, or nil if the script has to stop.
+local function read_stream(stream, most, step)
+  while entries_left > 0 and bytes_left > 0 do
+    if most == 0 then return CAPPED end
+    step = math.min(step, LARGEST_STEP, most, entries_left)
+
+    -- An error must not hide the entries that are delivered already. The next call meets it again.
+    local call = string_count == 0 and redis.call or redis.pcall
+    local found = call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', step, 'STREAMS', stream, '>')
+    if found and found.err then return nil end
+
+    local entries = found and found[1] and found[1][2] or {}
+    add_entries(entries)
+    if #entries < step then return EMPTIED end
+    most = most - step
+    step = 2 * step
+  end
+end
+
+for i, stream in ipairs(KEYS) do
+  local most = tonumber(ARGV[3 + 2 * i] or entries_left)
+  local first_step = tonumber(ARGV[4 + 2 * i] or LARGEST_STEP)
+  local ending = read_stream(stream, most, first_step)
+  if not ending then break end
+  reply_count = reply_count + 1
+  reply[reply_count] = ending
 end
 return reply

@@ -1,6 +1,7 @@
 //! Reading the entries that the group has not yet delivered to anybody.
 //!
-//! A small read is a plain XREADGROUP. A larger one goes through `read_new.lua`, which bounds the bytes of its reply.
+//! A small read of one queue is a plain XREADGROUP, and so is one that blocks. Any other goes through `read_new.lua`, which bounds
+//! the bytes of its reply, and shares its count among the queues.
 //!
 //! Both ask for *packed* lists, to save allocations: the connection returns each list at a given depth of the reply as one
 //! byte string, in which each element follows its length.
@@ -14,50 +15,70 @@ use crate::base::millis;
 use crate::redis::{CallError, Request};
 use crate::runner::model::{Entry, Fields};
 use crate::runner::settings::MAX_PLAIN_READ;
-use crate::runner::store::reply::{bytes, list, malformed, pairs, text, unexpected, unsigned};
+use crate::runner::store::reply::{bytes, int, list, malformed, pairs, text, unexpected};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 use crate::runner::threads::StopSignal;
 
 const READ_NEW: Script = script!("fetch/read_new");
 /// The script stops after this many bytes.
-pub(crate) const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: usize = 1 << 20;
 
 /// In the reply to XREADGROUP, an entry is inside three lists: all streams, one stream, and its entries.
 const PLAIN_ENTRY_DEPTH: usize = 3;
 /// The script's reply has the list of all strings as its first element.
 const SCRIPT_STRINGS_DEPTH: usize = 1;
+/// In that reply, a negative number follows the entries of each queue that the script has finished: this one if it is empty.
+const EMPTIED: i64 = -1;
 
 /// Which undelivered entries to read.
 pub(crate) struct ReadRequest<'a> {
-    /// At least one queue. There [may be several](QueueStore::reads_queues_together).
-    pub(crate) queues: &'a [&'a QueueStore],
+    /// At least one queue. There [may be several](QueueStore::reads_queues_together), and each gets what those before it leave
+    /// of the count.
+    pub(crate) queues: &'a [QueueRead<'a>],
     pub(crate) consumer: &'a str,
-    /// The most entries from each queue. A count above [`MAX_PLAIN_READ`] reads only the first queue, and does not wait.
+    /// The most entries in all. It must be within the bounds of a single queue.
     pub(crate) count: u32,
-    /// How long to wait for the first entry.
+    /// How long to wait for the first entry. The count then applies to each queue, and is at most [`MAX_PLAIN_READ`].
     pub(crate) block: Option<Duration>,
 }
 
-/// Reads undelivered entries, and returns a list for each queue that it has read, in the order of the request.
+/// The bounds of one queue in a [`ReadRequest`].
+pub(crate) struct QueueRead<'a> {
+    pub(crate) store: &'a QueueStore,
+    /// The most entries from this queue: at least 1.
+    pub(crate) most: u32,
+    /// How many of them probably fit into a reply. Any further ones are read in steps, while the bytes last.
+    pub(crate) fitting: u32,
+}
+
+/// What a read has found in one queue.
+pub(crate) struct NewEntries {
+    pub(crate) entries: Vec<Entry>,
+    /// The queue had no more. Reading again to confirm that would delay the next task.
+    pub(crate) is_emptied: bool,
+}
+
+/// Reads undelivered entries, and returns those of each queue that it has reached, in the order of the request.
 pub(crate) fn read_new(
     connection: &mut BoundedConnection,
     request: &ReadRequest<'_>,
     stopping: &StopSignal,
-) -> Result<Vec<Vec<Entry>>, CallError> {
-    if request.count <= MAX_PLAIN_READ {
+) -> Result<Vec<NewEntries>, CallError> {
+    let is_small = request.queues.len() == 1 && request.count <= MAX_PLAIN_READ;
+    if is_small || request.block.is_some() {
         read_plainly(connection, request, stopping)
     } else {
-        Ok(vec![read_by_script(connection, request)?])
+        read_by_script(connection, request)
     }
 }
 
-/// Reads all queues of the request with one XREADGROUP, and returns a list of entries for each.
+/// Reads all queues of the request with one XREADGROUP.
 fn read_plainly(
     connection: &mut BoundedConnection,
     request: &ReadRequest<'_>,
     stopping: &StopSignal,
-) -> Result<Vec<Vec<Entry>>, CallError> {
-    let keys = &request.queues[0].keys;
+) -> Result<Vec<NewEntries>, CallError> {
+    let keys = &request.queues[0].store.keys;
     let read = Request::one(&keys.stream, &xreadgroup(request)).pack_lists_at(PLAIN_ENTRY_DEPTH);
 
     // A stop interrupts a read that blocks. It waits for one that does not, since the server might still execute an abandoned
@@ -79,21 +100,24 @@ fn read_plainly(
 
     // Some servers reply with empty streams instead of an error if the group does not exist.
     check_groups(connection, keys, &streams)?;
-    by_queue(request.queues, streams).ok_or_else(malformed)
+    let found = by_queue(request.queues, streams).ok_or_else(malformed)?;
+    let new_entries =
+        |entries: Vec<Entry>| NewEntries { is_emptied: entries.len() < request.count as usize, entries };
+    Ok(found.into_iter().map(new_entries).collect())
 }
 
 fn xreadgroup(request: &ReadRequest<'_>) -> Cmd {
     let ReadRequest { queues, consumer, count, block } = *request;
 
     let mut read = cmd("XREADGROUP");
-    read.arg("GROUP").arg(&queues[0].keys.group).arg(consumer).arg("COUNT").arg(count);
+    read.arg("GROUP").arg(&queues[0].store.keys.group).arg(consumer).arg("COUNT").arg(count);
     if let Some(block) = block {
         read.arg("BLOCK").arg(millis(block));
     }
 
     read.arg("STREAMS");
     for queue in queues {
-        read.arg(&queue.keys.stream);
+        read.arg(&queue.store.keys.stream);
     }
     for _ in queues {
         read.arg(">");
@@ -102,35 +126,55 @@ fn xreadgroup(request: &ReadRequest<'_>) -> Cmd {
 }
 
 /// Parses each stream's entries, and puts them in the order of `queues`. The reply leaves out the streams that have none.
-fn by_queue(queues: &[&QueueStore], streams: Vec<(Value, Value)>) -> Option<Vec<Vec<Entry>>> {
+fn by_queue(queues: &[QueueRead<'_>], streams: Vec<(Value, Value)>) -> Option<Vec<Vec<Entry>>> {
     let mut all = Vec::from_iter(queues.iter().map(|_| Vec::new()));
     for (stream, entries) in streams {
-        let index = queues.iter().position(|queue| Some(&*queue.keys.stream) == text(&stream))?;
+        let index = queues.iter().position(|queue| Some(&*queue.store.keys.stream) == text(&stream))?;
         all[index] = list(entries)?.into_iter().map(Entry::from_packed_delivery).collect::<Option<_>>()?;
     }
     Some(all)
 }
 
-/// Reads the first queue of the request, until it has enough entries or [`READ_BYTES`].
+/// Reads the queues of the request in order, until it has enough entries or [`READ_BYTES`].
 fn read_by_script(
     connection: &mut BoundedConnection,
     request: &ReadRequest<'_>,
-) -> Result<Vec<Entry>, CallError> {
-    let keys = &request.queues[0].keys;
-    let mut eval = READ_NEW.eval(&[&keys.stream]);
+) -> Result<Vec<NewEntries>, CallError> {
+    let keys = &request.queues[0].store.keys;
+    let streams = Vec::from_iter(request.queues.iter().map(|queue| &*queue.store.keys.stream));
+    let mut eval = READ_NEW.eval(&streams);
     eval.arg(&keys.group).arg(request.consumer).arg(request.count).arg(READ_BYTES);
+    for queue in request.queues {
+        eval.arg(queue.most).arg(queue.fitting);
+    }
 
     let read = Request::one(&keys.stream, &eval).pack_lists_at(SCRIPT_STRINGS_DEPTH);
     let reply = connection.request(&read)?;
-    split_into_entries(reply).ok_or_else(malformed)
+    split_into_queues(reply).filter(|found| found.len() <= streams.len()).ok_or_else(malformed)
 }
 
 /// Parses the script's reply. Its first element is one packed string with the ids, field names and values of all entries.
-/// Each entry's number of fields follows.
-fn split_into_entries(reply: Value) -> Option<Vec<Entry>> {
+/// Each entry's number of fields follows, and a negative number after each queue that is finished.
+fn split_into_queues(reply: Value) -> Option<Vec<NewEntries>> {
     let mut values = list(reply)?.into_iter();
-    let mut strings = bytes(values.next()?)?;
-    let starts = entry_starts(&strings, values.as_slice())?;
+    let strings = bytes(values.next()?)?;
+    let numbers: Vec<i64> = values.map(|value| int(&value)).collect::<Option<_>>()?;
+    let field_counts = Vec::from_iter(numbers.iter().copied().filter(|number| *number >= 0));
+    let mut entries = split_into_entries(strings, &field_counts)?.into_iter();
+
+    let new_entries = |numbers: &[i64]| {
+        let count = numbers.iter().filter(|number| **number >= 0).count();
+        NewEntries {
+            entries: entries.by_ref().take(count).collect(),
+            is_emptied: numbers.last() == Some(&EMPTIED),
+        }
+    };
+    Some(numbers.split_inclusive(|number| *number < 0).map(new_entries).collect())
+}
+
+/// Splits the packed strings of entries that have these numbers of fields.
+fn split_into_entries(mut strings: Vec<u8>, field_counts: &[i64]) -> Option<Vec<Entry>> {
+    let starts = entry_starts(&strings, field_counts)?;
 
     // Cutting from the end frees memory as the entries are copied, so that only one large task at a time is held twice.
     let mut entries = Vec::with_capacity(starts.len());
@@ -147,12 +191,12 @@ fn split_into_entries(reply: Value) -> Option<Vec<Entry>> {
 }
 
 /// Where each entry begins in `strings`. `None` if the entries do not add up to exactly these strings.
-fn entry_starts(strings: &[u8], field_counts: &[Value]) -> Option<Vec<usize>> {
+fn entry_starts(strings: &[u8], field_counts: &[i64]) -> Option<Vec<usize>> {
     let mut starts = Vec::with_capacity(field_counts.len());
     let mut position = 0;
-    for field_count in field_counts {
+    for &field_count in field_counts {
         starts.push(position);
-        position += Fields::packed_len(&strings[position..], unsigned(field_count)?)?;
+        position += Fields::packed_len(&strings[position..], u64::try_from(field_count).ok()?)?;
     }
     (position == strings.len()).then_some(starts)
 }
@@ -173,12 +217,13 @@ mod tests {
         let mut connection = store.connection(&Arc::default(), CAP);
         store.session(&mut connection).consumer_group().create().expect("a new group");
 
-        let request = ReadRequest { queues: &[&store], consumer: "worker", count, block: None };
+        let queues = [QueueRead { store: &store, most: count, fitting: count }];
+        let request = ReadRequest { queues: &queues, consumer: "worker", count, block: None };
         let mut found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
         let strings = |entry: &Entry| {
             entry.fields.iter().flat_map(|(name, value)| [name.to_vec(), value.to_vec()]).collect()
         };
-        found.remove(0).iter().map(|entry| (Arc::clone(&entry.id), strings(entry))).collect()
+        found.remove(0).entries.iter().map(|entry| (Arc::clone(&entry.id), strings(entry))).collect()
     }
 
     #[test]
@@ -204,12 +249,50 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs a server"]
+    fn a_queue_passes_on_what_it_leaves_of_the_count_only_if_it_is_empty_or_capped() {
+        let server = Server::start();
+        let redis = RedisStore::open(&server.url()).expect("a good URL");
+        let stores = ["a", "b", "c"]
+            .map(|name| QueueStore::new(redis.clone(), "g", &Queue::named(name)).expect("good names"));
+        let mut connection = stores[0].connection(&Arc::default(), CAP);
+        // Each queue has `entries` of this size, and may give `most`. Returns how many each has given, and whether it is empty.
+        let mut read = |count, size: usize, entries: [u32; 3], most: [u32; 3]| {
+            server.command(&["FLUSHALL"]);
+            for (store, entries) in stores.iter().zip(entries) {
+                store.session(&mut connection).consumer_group().create().expect("a new group");
+                let fill = "for _ = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'payload', string.rep('x', ARGV[2])) end";
+                server.command(&[
+                    "EVAL",
+                    fill,
+                    "1",
+                    &store.keys.stream,
+                    &entries.to_string(),
+                    &size.to_string(),
+                ]);
+            }
+            let queues = Vec::from_iter(stores.iter().zip(most).map(|(store, most)| QueueRead {
+                store,
+                most,
+                fitting: 1,
+            }));
+            let request = ReadRequest { queues: &queues, consumer: "worker", count, block: None };
+            let found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
+            Vec::from_iter(found.iter().map(|found| (found.entries.len(), found.is_emptied)))
+        };
+
+        assert_eq!(read(50, 1, [60, 60, 60], [50; 3]), [(50, false)]);
+        assert_eq!(read(50, 1, [3, 0, 60], [50; 3]), [(3, true), (0, true), (47, false)]);
+        assert_eq!(read(50, 1, [60, 5, 5], [4, 50, 50]), [(4, false), (5, true), (5, true)]);
+        // The bytes run out after steps of one entry and of two.
+        assert_eq!(read(50, READ_BYTES / 2, [0, 9, 1], [50; 3]), [(0, true), (3, false)]);
+    }
+
+    #[test]
     fn a_reply_whose_counts_do_not_fit_its_strings_is_refused() {
         let split = |strings: &[&str], field_counts: &[i64]| {
             let packed = strings.iter().flat_map(|it| [&it.len().to_ne_bytes(), it.as_bytes()].concat());
-            let mut reply = vec![Value::BulkString(packed.collect())];
-            reply.extend(field_counts.iter().copied().map(Value::Int));
-            split_into_entries(Value::Array(reply)).map(|entries| entries.len())
+            split_into_entries(packed.collect(), field_counts).map(|entries| entries.len())
         };
         let strings = ["1-0", "payload", "a", "2-0", "payload", "b"];
         assert_eq!(split(&strings, &[1, 1]), Some(2));

@@ -60,6 +60,10 @@ pub(crate) fn hand_back(
     Ok(())
 }
 
+pub(crate) fn is_recovery_due(queue: &QueueState) -> bool {
+    queue.custody.needs_recovery(queue.store.interruptions())
+}
+
 /// Runs a recovery if one is due: hands back the entries that are pending under this instance's name although it does not
 /// hold them. Their delivery never arrived, or a failover has lost their acknowledgement.
 pub(crate) fn recover(
@@ -68,7 +72,7 @@ pub(crate) fn recover(
     connection: &mut BoundedConnection,
 ) -> Result<(), CallError> {
     let custody = &queue.custody;
-    if !custody.needs_recovery(queue.store.interruptions()) {
+    if !is_recovery_due(queue) {
         return Ok(());
     }
 

@@ -10,7 +10,6 @@ use crate::base::Instant;
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::model::Turns;
 use crate::runner::settings::MAX_PLAIN_READ;
-use crate::runner::store::READ_BYTES;
 
 /// How long a queue counts as empty while others have entries.
 const EMPTY_FOR: Duration = Duration::from_millis(2);
@@ -42,8 +41,8 @@ pub(super) enum FetchStep {
     Sleep,
     /// It waits for an entry in any of these empty queues.
     Block(Vec<usize>),
-    /// It is the turn of `queue`, unless one of the queues in `check_first` is no longer empty.
-    Turn { queue: usize, check_first: Vec<usize> },
+    /// It reads these queues in this order, until it has enough entries.
+    Turns(Vec<usize>),
 }
 
 /// Chooses a fetcher's next step. `since_read` says how long ago a queue was last read.
@@ -52,15 +51,20 @@ pub(super) fn next_fetch(
     usable: UsableQueues,
     since_read: impl Fn(usize) -> Duration,
 ) -> FetchStep {
-    let UsableQueues { ready, mut empty } = usable;
-    let Some(queue) = turns.next(ready.iter().copied()) else {
+    let UsableQueues { ready, empty } = usable;
+    if ready.is_empty() {
         return if empty.is_empty() { FetchStep::Sleep } else { FetchStep::Block(empty) };
-    };
+    }
+    let mut order = [&*ready, &*empty].concat();
+    turns.sort(&mut order);
 
-    // A queue that was empty may have entries by now. That matters only if it would then go first.
-    empty.retain(|&index| turns.may_precede(index, queue));
-    let is_check_due = empty.iter().any(|&index| since_read(index) >= EMPTY_FOR);
-    FetchStep::Turn { queue, check_first: if is_check_due { empty } else { Vec::new() } }
+    // A queue that was empty may have entries by now. Those that would go first are checked together, but not in every fetch.
+    let empty_at_front = order.iter().take_while(|index| !ready.contains(index)).count();
+    let is_check_due = order[..empty_at_front].iter().any(|&index| since_read(index) >= EMPTY_FOR);
+    if !is_check_due {
+        order.drain(..empty_at_front);
+    }
+    FetchStep::Turns(order)
 }
 
 /// The indices of the queues whose weight is above `priority`, the most urgent first.
@@ -91,10 +95,11 @@ pub(super) fn blocking_time(configured: Duration, leaves_queue_out: bool) -> Dur
     if leaves_queue_out { configured.min(SHORT_BLOCK) } else { configured }
 }
 
-/// Whether a read has emptied its queue: it got fewer entries than it asked for, and not because of the limit in bytes.
-/// Reading again to confirm that would delay the next task.
-pub(super) fn has_emptied(asked: u32, received: usize, bytes: usize) -> bool {
-    received < asked as usize && bytes < READ_BYTES
+/// The part of the pool's room that belongs to a queue with this weight, rounded up.
+pub(super) fn watcher_share(room: u32, weight: u32, all_weights: impl Iterator<Item = u32>) -> u32 {
+    let total: u64 = all_weights.map(u64::from).sum();
+    let share = (u64::from(room) * u64::from(weight)).div_ceil(total);
+    u32::try_from(share).unwrap_or(room)
 }
 
 /// The longest time between two searches for idle entries. It is a fraction of the reclaim delay, so that a dead

@@ -155,9 +155,8 @@ impl QueueIntake {
     }
 
     /// A fetch has succeeded, which also proves that the consumer group exists.
-    pub(super) fn fetch_succeeded(&self, has_emptied: bool) {
+    pub(super) fn fetch_succeeded(&self) {
         self.has_group.store(true, Ordering::Release);
-        self.is_empty.store(has_emptied, Ordering::Relaxed);
     }
 
     /// Requires a check that acknowledging works before the next fetch, since whatever broke this fetch may break that
@@ -171,8 +170,8 @@ impl QueueIntake {
         self.is_empty.store(false, Ordering::Relaxed);
     }
 
-    /// Counts the queue as empty, so that only its watcher reads it.
-    pub(super) fn leave_to_watcher(&self) {
+    /// Counts the queue as empty. If it has a watcher, only that reads it from now on.
+    pub(super) fn set_empty(&self) {
         self.is_empty.store(true, Ordering::Relaxed);
     }
 

@@ -55,6 +55,11 @@ pub(super) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry,
     }
 }
 
+/// Whether this is the first delivery of a task that has a deadline to start, and has never run.
+pub(crate) fn can_expire(entry: &Entry) -> bool {
+    entry.deliveries == 1 && entry.message().is_some_and(TaskMessage::has_expiry) && !entry.has_run()
+}
+
 /// Resets the server's count of deliveries for new tasks that can expire. After a crash, the count then shows that they never
 /// started. A worker counts the delivery again when it takes the task.
 ///
@@ -65,10 +70,7 @@ pub(crate) fn uncount_expiring(
     consumer: &str,
     entries: &[Entry],
 ) {
-    let can_expire = |entry: &&Entry| {
-        entry.deliveries == 1 && entry.message().is_some_and(TaskMessage::has_expiry) && !entry.has_run()
-    };
-    let ids = Vec::from_iter(entries.iter().filter(can_expire).map(|entry| &*entry.id));
+    let ids = Vec::from_iter(entries.iter().filter(|entry| can_expire(entry)).map(|entry| &*entry.id));
 
     if let Err(error) = queue.store.session(connection).pending().uncount_deliveries(consumer, &ids) {
         // This matters only after a crash: a late task then fails permanently instead of expiring, since it may have started.

@@ -32,8 +32,8 @@ fn a_fetcher_blocks_on_empty_queues_and_sleeps_without_any() {
 
 #[test]
 fn an_empty_queue_that_would_go_first_is_checked_every_two_milliseconds() {
-    assert_eq!(step(&[1], &[0, 2], MS(1)), FetchStep::Turn { queue: 1, check_first: vec![] });
-    assert_eq!(step(&[1], &[0, 2], MS(2)), FetchStep::Turn { queue: 1, check_first: vec![0] });
+    assert_eq!(step(&[1], &[0, 2], MS(1)), FetchStep::Turns(vec![1, 2]));
+    assert_eq!(step(&[1], &[0, 2], MS(2)), FetchStep::Turns(vec![0, 1, 2]));
 }
 
 #[test]
@@ -50,10 +50,9 @@ fn a_blocking_read_stays_small_and_ends_early_for_a_queue_that_it_leaves_out() {
 }
 
 #[test]
-fn a_short_read_has_emptied_its_queue_unless_the_bytes_ran_out() {
-    assert!(has_emptied(10, 9, READ_BYTES - 1));
-    assert!(!has_emptied(10, 9, READ_BYTES));
-    assert!(!has_emptied(10, 10, 0));
+fn a_watcher_gets_its_weights_part_of_the_room_and_nothing_without_room() {
+    let share = |room, weight| watcher_share(room, weight, [6, 3, 1].into_iter());
+    assert_eq!([share(100, 6), share(100, 1), share(1, 1), share(0, 6)], [60, 10, 1, 0]);
 }
 
 #[test]

@@ -1,0 +1,369 @@
+//! One thread's reads of new entries: from the request until they are in the pool, and what follows an error.
+//!
+//! A queue is *usable* if it may be read now. An *interruption* is a replaced connection or a lost reply, after which a recovery
+//! is due.
+
+use std::cmp::Reverse;
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::claim::Claimer;
+use crate::base::{Instant, log};
+use crate::redis::{CallError, Outcome};
+use crate::runner::backoff::ChoreTimer;
+use crate::runner::error::Error;
+use crate::runner::model::Entry;
+use crate::runner::shared::fetched::Confirmation;
+use crate::runner::store::{
+    BoundedConnection, ClaimRoom, NewEntries, QueueRead, ReadRequest, may_lack_group, on_one_server, read_new,
+};
+use crate::runner::worker::holding::returns::{is_recovery_due, recover};
+use crate::runner::worker::holding::{Delivery, hold};
+use crate::runner::worker::instance::Instance;
+use crate::runner::worker::instance::queue::QueueState;
+use crate::runner::worker::running::expiry::{can_expire, uncount_expiring};
+
+/// How soon a sleeping thread notices that a queue was resumed or may be tried again.
+pub(super) const SHORT_SLEEP: Duration = Duration::from_millis(50);
+
+/// The connection of a fetcher or a watcher, and what it knows of its queues. Its methods name a queue by its index among those.
+pub(super) struct Reader<'a> {
+    instance: &'a Instance,
+    consumer: Arc<str>,
+    /// A connection from the pool that the settler uses too, for checking that acknowledging works.
+    shared_connection: &'a mut BoundedConnection,
+    /// Its own connection, on which a read may block.
+    connection: BoundedConnection,
+    sources: Vec<ReadSource<'a>>,
+    /// How long the fastest read took.
+    round_trip: Option<Duration>,
+}
+
+/// What a reader keeps for each queue.
+struct ReadSource<'a> {
+    queue: &'a QueueState,
+    claimer: Claimer<'a>,
+    /// The backoff after an error, which holds up no other queue.
+    retry: ChoreTimer,
+    /// When the queue was last read successfully.
+    read_at: Instant,
+    /// Its last read has failed, perhaps because of another queue.
+    has_failed: bool,
+}
+
+/// What a read has found in one queue.
+pub(super) struct ReadOutcome {
+    pub(super) index: usize,
+    pub(super) count: usize,
+    pub(super) is_emptied: bool,
+}
+
+/// Entries that have arrived, and are not in the pool yet.
+struct ArrivedEntries<'a> {
+    index: usize,
+    queue: &'a QueueState,
+    found: NewEntries,
+    confirmation: Confirmation,
+    /// The ids of the queue's cancelled tasks and batches, if they were needed.
+    cancelled: HashSet<String>,
+}
+
+impl<'a> Reader<'a> {
+    pub(super) fn new(
+        instance: &'a Instance,
+        queues: &'a [QueueState],
+        consumer: &str,
+        shared_connection: &'a mut BoundedConnection,
+    ) -> Self {
+        let now = Instant::now();
+        let source = |queue| ReadSource {
+            queue,
+            claimer: Claimer::new(instance, queue),
+            retry: ChoreTimer::starting_at(now),
+            read_at: now,
+            has_failed: false,
+        };
+
+        Self {
+            instance,
+            consumer: consumer.into(),
+            connection: instance.store.blocking_connection(&instance.exiting, shared_connection.call_limit()),
+            shared_connection,
+            round_trip: None,
+            sources: queues.iter().map(source).collect(),
+        }
+    }
+
+    /// How long the fastest read took, or zero before the first.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.round_trip.unwrap_or_default()
+    }
+
+    /// How long ago a queue was last read successfully.
+    pub(super) fn since_read(&self, index: usize) -> Duration {
+        self.sources[index].read_at.elapsed()
+    }
+
+    /// Whether a queue's last read has failed. It is then read by itself, which shows whose error that was.
+    pub(super) fn has_failed(&self, index: usize) -> bool {
+        self.sources[index].has_failed
+    }
+
+    /// Whether a queue may be read now: no backoff, full cap, pause or busy settler prevents it. At the start and after
+    /// an error, this asks the server whether acknowledging works, and backs off if not.
+    ///
+    /// Under strict priority, a queue stays usable while its settler catches up, and the caller has to wait for that.
+    pub(super) fn is_usable(&mut self, index: usize) -> bool {
+        let ReadSource { queue, ref retry, .. } = self.sources[index];
+        if retry.next() > Instant::now() || queue.room_for(1) == 0 {
+            return false;
+        }
+
+        if let Err(error) = queue.intake.prepare(self.shared_connection) {
+            self.back_off(index, error);
+            return false;
+        }
+        if self.instance.settings.is_strict {
+            queue.intake.keeps_priority()
+        } else {
+            queue.intake.takes_entries()
+        }
+    }
+
+    /// Claims up to `count` entries that were handed back, and gives them to the workers. Returns how many.
+    pub(super) fn claim_returned(&mut self, index: usize, count: u32) -> usize {
+        let ReadSource { queue, claimer, .. } = &mut self.sources[index];
+        // New entries may wait behind the returned ones, so the queue no longer counts as empty.
+        queue.intake.request_fetch();
+
+        let room = ClaimRoom {
+            // Another fetcher may have filled the cap since `is_usable` checked it. One entry is claimed anyway, and waits in the pool.
+            entries: queue.room_for(count).max(1),
+            // Only the reclaimer takes over a dead instance's entry while all workers are busy.
+            takes_extra: false,
+            // Only if no suspect runs here, so that a crash shows which one is to blame.
+            takes_suspect: self.instance.suspects.is_empty(),
+        };
+        match claimer.claim_pending(&mut self.connection, room) {
+            Ok(claimed) => claimed.count,
+            Err(error) => {
+                self.back_off(index, error);
+                0
+            }
+        }
+    }
+
+    /// Reads new entries from these queues, and gives them to the workers. [`ReadRequest`] explains `count` and `block`.
+    ///
+    /// Returns an outcome for each queue that the read has reached. After an error there is none; errors are handled here.
+    pub(super) fn read(
+        &mut self,
+        indices: &[usize],
+        count: u32,
+        block: Option<Duration>,
+    ) -> Vec<ReadOutcome> {
+        let queue_read = |&index: &usize| {
+            let queue = self.sources[index].queue;
+            // A count of 0 would read all entries.
+            QueueRead {
+                store: &queue.store,
+                most: queue.room_for(count).max(1),
+                fitting: queue.intake.fetch_sizes().next(),
+            }
+        };
+        let queues = Vec::from_iter(indices.iter().map(queue_read));
+        let count = count.min(queues.iter().map(|queue| queue.most.min(queue.fitting)).sum());
+        let consumer = Arc::clone(&self.consumer);
+
+        match self
+            .request_entries(indices, &ReadRequest { queues: &queues, consumer: &consumer, count, block })
+        {
+            Ok(arrivals) => self.accept(arrivals),
+            Err(error) => {
+                match indices {
+                    &[index] => self.read_failed(index, count, error),
+                    _ => self.joint_read_failed(indices, count, &error),
+                }
+                Vec::new()
+            }
+        }
+    }
+
+    /// Asks the server for new entries. If a connection was interrupted, it first [recovers](recover) the entries whose
+    /// delivery may have been lost.
+    ///
+    /// Returns nothing if a stop or another interruption has come first.
+    fn request_entries(
+        &mut self,
+        indices: &[usize],
+        request: &ReadRequest<'_>,
+    ) -> Result<Vec<ArrivedEntries<'a>>, CallError> {
+        let Self { instance, connection, round_trip, sources, .. } = self;
+        let first = request.queues[0].store;
+        let interruptions = first.interruptions();
+
+        let queues = indices.iter().map(|&index| sources[index].queue);
+        let unready = Vec::from_iter(
+            queues.filter(|queue| is_recovery_due(queue) || instance.must_identify_server(queue)),
+        );
+        Result::<(), _>::from_iter(connection.call_each(&unready, |queue, connection| {
+            recover(instance, queue, connection)?;
+            instance.identify_server(queue, connection)
+        }))?;
+        // A stop would otherwise have to wait for this call.
+        if instance.stopping.is_set() {
+            return Ok(Vec::new());
+        }
+
+        let result: Result<_, CallError> =
+            on_one_server(connection, &first.keys.stream, |connection, generation| {
+                // After another interruption the recovery has to run again first, since a new primary may deliver
+                // the same ids.
+                if first.interruptions() != interruptions {
+                    return Ok(Vec::new());
+                }
+
+                let confirmations = Vec::from_iter(
+                    indices.iter().map(|&index| sources[index].queue.confirmation(generation)),
+                );
+                let began = Instant::now();
+                let found = read_new(connection, request, &instance.stopping)?;
+                *round_trip = Some(began.elapsed().min(round_trip.unwrap_or(Duration::MAX)));
+
+                let arrival = |((found, confirmation), &index): (_, &usize)| ArrivedEntries {
+                    index,
+                    queue: sources[index].queue,
+                    found,
+                    confirmation,
+                    cancelled: HashSet::new(),
+                };
+                Ok(Vec::from_iter(found.into_iter().zip(confirmations).zip(indices).map(arrival)))
+            });
+
+        // The server may have delivered entries that never arrived. The next recovery hands them back.
+        if result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
+            instance.store.changes().count_interruption();
+        }
+        result
+    }
+
+    /// Adds the entries of a successful read to the pool, and updates each queue's backoff and fetch size.
+    fn accept(&mut self, mut arrivals: Vec<ArrivedEntries<'_>>) -> Vec<ReadOutcome> {
+        let now = Instant::now();
+        let mut outcomes = Vec::new();
+        for &ArrivedEntries { index, queue, ref found, .. } in &arrivals {
+            let source = &mut self.sources[index];
+            source.read_at = now;
+            source.has_failed = false;
+            source.retry.succeeded(now);
+
+            let count = found.entries.len();
+            queue.intake.fetch_succeeded();
+            queue.intake.fetch_sizes().record(count, found.entries.iter().map(Entry::size).sum());
+            outcomes.push(ReadOutcome { index, count, is_emptied: found.is_emptied });
+        }
+
+        arrivals.retain(|arrival| !arrival.found.entries.is_empty());
+        self.prepare_entries(&mut arrivals);
+        if self.instance.settings.is_strict {
+            // The most urgent entries enter the pool first, since an idle worker starts at once.
+            arrivals.sort_by_key(|arrival| Reverse(arrival.queue.store.options.weight));
+        }
+        for ArrivedEntries { queue, found, confirmation, cancelled, .. } in arrivals {
+            hold(
+                self.instance,
+                queue,
+                &self.consumer,
+                Delivery { entries: found.entries, confirmation },
+                &cancelled,
+            );
+        }
+        outcomes
+    }
+
+    /// Makes the calls that some entries need before a worker gets them. Plain tasks need none.
+    fn prepare_entries(&mut self, arrivals: &mut [ArrivedEntries<'_>]) {
+        let is_member = |entry: &Entry| entry.tag().batch.is_some();
+        let needs_call = |entry: &Entry| is_member(entry) || can_expire(entry);
+        let special = Vec::from_iter(
+            arrivals.iter_mut().filter(|arrival| arrival.found.entries.iter().any(needs_call)),
+        );
+
+        let consumer = &self.consumer;
+        let cancelled =
+            self.connection.call_each(&special, |ArrivedEntries { queue, found, .. }, connection| {
+                // Cancelling a user's batch leaves its members in the stream, so they must be stopped here. If this read fails, the
+                // first heartbeat repeats it.
+                let has_members = found.entries.iter().any(is_member);
+                let cancelled =
+                    has_members.then(|| queue.store.session(connection).cancellations().read_ids());
+                // A task with a deadline to start must look unstarted on the server until a worker takes it.
+                uncount_expiring(queue, connection, consumer, &found.entries);
+                cancelled.and_then(Result::ok).unwrap_or_default()
+            });
+        for (arrival, cancelled) in special.into_iter().zip(cancelled) {
+            arrival.cancelled = cancelled;
+        }
+    }
+
+    /// Handles a failed read of `count` entries from one queue: creates the consumer group if it may be missing, and
+    /// otherwise reports the error and backs off.
+    fn read_failed(&mut self, index: usize, count: u32, error: CallError) {
+        let queue = self.sources[index].queue;
+        if may_lack_group(&error) {
+            if let Err(error) = queue.intake.create_group(&mut self.connection, &self.instance.callbacks) {
+                self.back_off(index, error);
+            }
+            return;
+        }
+
+        // The reply may have been too large to arrive in time.
+        if error.outcome() == Outcome::Unknown {
+            queue.intake.fetch_sizes().failed(count);
+        }
+        queue.intake.fetch_failed();
+        self.back_off(index, queue.intake.fetch_error(error));
+    }
+
+    /// Handles a failed read from several queues. It creates their consumer groups if any may be missing. Otherwise each queue is
+    /// read by itself next, which shows whose error it is, so this only logs it and pauses briefly.
+    fn joint_read_failed(&mut self, indices: &[usize], count: u32, error: &CallError) {
+        log::debug!("could not fetch from several queues: {error}");
+        let Instance { callbacks, stopping, .. } = self.instance;
+        let queues = Vec::from_iter(indices.iter().map(|&index| self.sources[index].queue));
+        for queue in &queues {
+            queue.intake.request_fetch();
+        }
+
+        if may_lack_group(error) {
+            let results = self
+                .connection
+                .call_each(&queues, |queue, connection| queue.intake.create_group(connection, callbacks));
+            for (&index, result) in indices.iter().zip(results) {
+                self.sources[index].has_failed = result.is_err();
+            }
+            return;
+        }
+        for (&index, queue) in indices.iter().zip(queues) {
+            self.sources[index].has_failed = true;
+            queue.intake.fetch_sizes().failed(count);
+        }
+        stopping.wait(SHORT_SLEEP);
+    }
+
+    /// Reports a queue's error, and leaves that queue alone for a while.
+    fn back_off(&mut self, index: usize, error: Error) {
+        let ReadSource { queue, retry, has_failed, .. } = &mut self.sources[index];
+        retry.failed(Instant::now());
+        *has_failed = true;
+        if self.instance.has_watchers() {
+            // Its node may hang, and only its watcher can afford to wait for that.
+            queue.intake.set_empty();
+        } else {
+            // Fetchers block on all empty queues together, and this one would make that read fail for all.
+            queue.intake.request_fetch();
+        }
+        self.instance.report_unless(&self.instance.stopping, error);
+    }
+}
