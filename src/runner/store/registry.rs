@@ -39,26 +39,35 @@ impl RegistryStore<'_> {
 
     /// This queue with the options that its runners have registered, or with its own if those are unknown.
     pub(crate) fn with_registered_options(&mut self) -> Result<QueueStore, Error> {
-        // A registration without queues only reads, and respects a producer's ACL. The caller can do without the
-        // answer, so it gets only a part of the time, and a failure counts as an empty registry.
-        let no_queues = "[]";
-        let reply = self.send_registration(self.session.call_limit() / 4, no_queues);
-        let registry = self.parse(reply, "read").unwrap_or_default();
-
+        let registry = self.read_or_empty();
         let store = self.session.store;
         store.sibling(registry.served(&store.name).as_ref().unwrap_or(&store.options))
+    }
+
+    /// Reads the registry for a caller that can do without it. So this gets only a part of the time, and a failure counts as an
+    /// empty registry.
+    pub(super) fn read_or_empty(&mut self) -> Registry {
+        // A registration without queues only reads, and respects a producer's ACL.
+        let reply = self.send_registration(self.session.call_limit() / 4, &client_registration(&[]));
+        self.parse(reply, "read").unwrap_or_default()
     }
 
     /// Registers this queue by name, within `limit`, and returns the registry. That is empty after a failure that need not
     /// affect the queue itself: a refusal, or the outage of another cluster node.
     pub(crate) fn register(&mut self, limit: Duration) -> Result<Registry, Error> {
-        let Session { store, keys, .. } = self.session;
+        let store = self.session.store;
+        self.register_names(&[&store.name], limit)
+    }
+
+    /// Like [`register`](Self::register), for any queues of the group.
+    pub(super) fn register_names(&mut self, names: &[&str], limit: Duration) -> Result<Registry, Error> {
+        let keys = self.session.keys;
         // On a cluster, the registry's node may hang while the queue's works. The caller then needs the remaining time.
         let limit = if keys.is_cluster { limit / 4 } else { limit };
 
-        match self.send_registration(limit, &client_registration(&store.name)) {
+        match self.send_registration(limit, &client_registration(names)) {
             Err(error) if keys.is_cluster || error.outcome() == Outcome::Refused => {
-                crate::base::log::debug!("could not register queue {:?}: {error}", store.name);
+                crate::base::log::debug!("could not register the queues {names:?}: {error}");
                 Ok(Registry::default())
             }
             // A client registers before it dispatches. So no task was sent, whatever became of this call.
@@ -74,7 +83,7 @@ impl RegistryStore<'_> {
         if registry.unused_for(&store.name).is_some_and(|unused_for| unused_for < RENEW_AFTER) {
             return Ok(registry);
         }
-        let reply = self.send_registration(self.session.call_limit(), &client_registration(&store.name));
+        let reply = self.send_registration(self.session.call_limit(), &client_registration(&[&store.name]));
         self.parse(reply, "register")
     }
 

@@ -27,6 +27,7 @@ pub(super) mod batches;
 mod deliver;
 pub(super) mod follow_up;
 mod message;
+mod order;
 pub(super) mod outbox;
 pub(super) mod records;
 pub(super) mod runs;

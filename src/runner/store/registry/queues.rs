@@ -207,9 +207,9 @@ pub(crate) fn registration<'a>(
     serde_json::Value::from_iter(configured.chain(others.map(name_only))).to_string()
 }
 
-/// What a client registers: only the name of its queue.
-pub(super) fn client_registration(name: &str) -> String {
-    json!([name_only(name)]).to_string()
+/// What a client registers: only the names of queues.
+pub(super) fn client_registration(names: &[&str]) -> String {
+    serde_json::Value::from_iter(names.iter().copied().map(name_only)).to_string()
 }
 
 /// A queue in a registration that is no main queue, and whose stored options are kept.

@@ -9,19 +9,21 @@
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
 
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 
 use super::message::{Delivery, Locking, OutboxMessage};
+use super::order::Run;
 use super::outbox::OutboxStore;
 use crate::base::{log, millis};
-use crate::redis::CallError;
+use crate::redis::{CallError, Request};
 use crate::runner::error::Error;
+use crate::runner::model::UniqueLock;
 use crate::runner::settings::Queue;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{list, text};
 use crate::runner::store::settle::command::eval_ending;
-use crate::runner::store::{QueueStore, Script, Session, script};
+use crate::runner::store::{QueueStore, Registry, Script, Session, script};
 
 const DELIVER: Script = script!("workflow/deliver");
 
@@ -41,7 +43,8 @@ impl OutboxStore<'_> {
         let last_by_target = HashMap::<_, _>::from_iter(unique_members.map(|it| (&it.queue, it)));
         for (name, last) in last_by_target {
             let Ok(target) = source.sibling(&Queue::named(name)) else { continue };
-            let mut recipient = Recipient { session: self.session.for_queue(&target), source };
+            let mut recipient =
+                Recipient { session: self.session.for_queue(&target), source, cancelled: &[] };
             let limit = recipient.session.call_limit();
             // If a call fails here, the deliveries meet that error again wherever it matters.
             let are_holders_live = recipient.cancelled_just_before(last).is_ok_and(|ids| ids.is_empty())
@@ -53,49 +56,132 @@ impl OutboxStore<'_> {
         Locking::InScript
     }
 
-    /// Delivers one or more messages with the same target queue. `targets` caches each target with the options that its
+    /// Delivers the runs of one round, and returns what became of each. `targets` caches each target with the options that its
     /// runners have registered. Messages for an invalid queue name are dropped.
     pub(super) fn deliver(
         &mut self,
-        messages: &[OutboxMessage],
+        runs: &[Run<'_>],
         locking: Locking,
         targets: &mut HashMap<String, QueueStore>,
-    ) -> Result<Delivery, Error> {
+    ) -> Vec<Result<Delivery, Error>> {
         let source = self.session.store;
-        let from = &*source.name;
-        let to = &messages[0].queue;
-        // The target queue with default options, which serves until its registered ones are known.
-        let Ok(with_defaults) = source.sibling(&Queue::named(to)) else {
-            // A batch's id contains its queue's name. Clients check the names, so another program has written this one.
-            log::warn!("a task in queue {from:?} named the invalid batch {:?}", messages[0].batch);
-            return Ok(Delivery::Done);
-        };
+        self.look_up_targets(runs, targets);
+        let cancelled = self.cancelled_at_source(runs);
 
-        // Delivering a task or a cancellation can end a task, whose result may have to be kept. Only the registered options
-        // tell that. A count does not depend on them.
-        let needs_options = !messages.iter().all(OutboxMessage::is_count);
-        if needs_options && !targets.contains_key(to) {
-            let limit = self.session.call_limit();
-            let mut session = self.session.for_queue(&with_defaults);
-            if from != to && messages.iter().any(OutboxMessage::is_task) {
-                // Register the queue before it gets tasks, so that a cancellation finds it even if no runner serves it.
-                session.registry().register(limit).ok();
+        // Each run's outcome. That of a run in `requests` is replaced once the reply is known.
+        let mut deliveries = Vec::new();
+        let mut requests = Vec::new();
+        let mut positions = Vec::new();
+        for (position, run) in runs.iter().enumerate() {
+            let Ok(with_defaults) = source.sibling(&Queue::named(&run[0].queue)) else {
+                // A batch's id contains its queue's name. Clients check the names, so another program has written this one.
+                log::warn!("a task in queue {:?} named the invalid batch {:?}", source.name, run[0].batch);
+                deliveries.push(Ok(Delivery::Done));
+                continue;
+            };
+            let cancelled = match &cancelled {
+                Ok(ids) => ids.as_slice(),
+                Err(error) if has_members_for_another_queue(source, run) => {
+                    deliveries.push(Err(error.clone()));
+                    continue;
+                }
+                Err(_) => &[],
+            };
+
+            let target = targets.get(&run[0].queue).unwrap_or(&with_defaults);
+            let mut recipient = Recipient { session: self.session.for_queue(target), source, cancelled };
+            match &run[0].lock {
+                Some((lock, lasts)) if locking == Locking::OneByOne => {
+                    deliveries.push(recipient.receive_unique(run[0], lock, *lasts))
+                }
+                _ => {
+                    requests.push(Request::one(&target.keys.stream, &recipient.command_for(run)));
+                    positions.push(position);
+                    deliveries.push(Ok(Delivery::Done));
+                }
             }
-            targets.insert(to.clone(), session.registry().with_registered_options()?);
         }
 
-        let target = self.session.for_queue(targets.get(to).unwrap_or(&with_defaults));
-        let action = || format!("forward follow-ups and batch counts from queue {from:?} to {to:?}");
-        Recipient { session: target, source }
-            .receive(messages, locking)
-            .map_err(|error| Error::call(action(), error))
+        for (position, mut replies) in positions.into_iter().zip(self.session.connection.send_each(&requests))
+        {
+            match replies.swap_remove(0) {
+                // Only a script that has taken locks replies with a list.
+                Ok(reply) => {
+                    for name in list(reply).unwrap_or_default() {
+                        log_duplicate(text(&name).unwrap_or_default());
+                    }
+                }
+                Err(error) => deliveries[position] = Err(error),
+            }
+        }
+
+        let explain = |(run, delivery): (&Run<'_>, Result<Delivery, CallError>)| {
+            let (from, to) = (&source.name, &run[0].queue);
+            delivery.map_err(|error| {
+                Error::call(
+                    format!("forward follow-ups and batch counts from queue {from:?} to {to:?}"),
+                    error,
+                )
+            })
+        };
+        runs.iter().zip(deliveries).map(explain).collect()
     }
+
+    /// Adds the targets of these runs to `targets`, with the options that their runners have registered.
+    ///
+    /// Delivering a task or a cancellation can end a task, whose result may have to be kept. Only those options tell that. A count
+    /// does not depend on them.
+    fn look_up_targets(&mut self, runs: &[Run<'_>], targets: &mut HashMap<String, QueueStore>) {
+        let source = self.session.store;
+        let is_unknown = |run: &&Run<'_>| {
+            !targets.contains_key(&run[0].queue) && !run.iter().all(|message| message.is_count())
+        };
+        let is_valid = |run: &&Run<'_>| source.sibling(&Queue::named(&run[0].queue)).is_ok();
+        let unknown = Vec::from_iter(runs.iter().filter(is_unknown).filter(is_valid));
+        if unknown.is_empty() {
+            return;
+        }
+
+        // A queue is registered before it gets tasks, so that a cancellation finds it even if no runner serves it.
+        let gets_tasks =
+            |run: &&&Run<'_>| *run[0].queue != *source.name && run.iter().any(|message| message.is_task());
+        let names = Vec::from_iter(unknown.iter().filter(gets_tasks).map(|run| &*run[0].queue));
+        let limit = self.session.call_limit();
+        let mut registry = Registry::default();
+        if !names.is_empty() {
+            registry = self.session.registry().register_names(&names, limit).unwrap_or_default();
+        }
+        if registry.is_empty() {
+            registry = self.session.registry().read_or_empty();
+        }
+
+        for name in unknown.iter().map(|run| &run[0].queue) {
+            if let Ok(target) = source.sibling(&registry.served(name).unwrap_or_else(|| Queue::named(name))) {
+                targets.insert(name.clone(), target);
+            }
+        }
+    }
+
+    /// The tasks and batches that this queue knows to be cancelled, if a target may need that: it may not have heard of them yet.
+    fn cancelled_at_source(&mut self, runs: &[Run<'_>]) -> Result<Vec<String>, CallError> {
+        if !runs.iter().any(|run| has_members_for_another_queue(self.session.store, run)) {
+            return Ok(Vec::new());
+        }
+        let key = self.session.keys.cancelled();
+        self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(-1))
+    }
+}
+
+fn has_members_for_another_queue(source: &QueueStore, run: &[&OutboxMessage]) -> bool {
+    *run[0].queue != *source.name && run.iter().any(|message| message.is_task() && !message.batch.is_empty())
 }
 
 /// A queue that receives the messages of another queue's outbox, or of its own.
 struct Recipient<'a> {
     session: Session<'a>,
     source: &'a QueueStore,
+    /// The tasks and batches that the source knows to be cancelled.
+    cancelled: &'a [String],
 }
 
 /// What became of the lock of a delivered task.
@@ -123,33 +209,30 @@ impl LockOutcome {
 }
 
 impl Recipient<'_> {
-    /// Applies messages to this queue. A unique task takes its lock first. If another task holds that, it
+    /// The command that applies messages to this queue, and takes any locks that they need.
+    fn command_for(&self, messages: &[&OutboxMessage]) -> Cmd {
+        let locks = messages.iter().filter_map(|message| message.lock.as_ref());
+        let keys =
+            Vec::from_iter(locks.flat_map(|(lock, _)| self.session.keys.lock_keys(&lock.name, lock.scope())));
+        let lock = if keys.is_empty() { LockOutcome::NotNeeded } else { LockOutcome::LeftToScript(keys) };
+        self.command(messages, &lock)
+    }
+
+    /// Applies a unique task to this queue, after a call that takes its lock. If another task holds that, it
     /// is dropped, except that a batch's member waits while the holder may be a task that was just cancelled.
-    fn receive(&mut self, messages: &[OutboxMessage], locking: Locking) -> Result<Delivery, CallError> {
-        if locking == Locking::InScript && messages.iter().any(|message| message.lock.is_some()) {
-            let locks = messages.iter().filter_map(|message| message.lock.as_ref());
-            let keys =
-                locks.flat_map(|(lock, _)| self.session.keys.lock_keys(&lock.name, lock.scope())).collect();
-            let duplicates = self.apply(messages, &LockOutcome::LeftToScript(keys))?;
-            for name in list(duplicates).unwrap_or_default() {
-                log_duplicate(text(&name).unwrap_or_default());
-            }
-            return Ok(Delivery::Done);
-        }
-
-        let first = &messages[0];
-        let Some((lock, lasts)) = &first.lock else {
-            self.apply(messages, &LockOutcome::NotNeeded)?;
-            return Ok(Delivery::Done);
-        };
-
+    fn receive_unique(
+        &mut self,
+        message: &OutboxMessage,
+        lock: &UniqueLock,
+        lasts: Duration,
+    ) -> Result<Delivery, CallError> {
         let limit = self.session.call_limit();
-        let request = LockRequest::for_stored_task(self.session.keys, lock, *lasts);
+        let request = LockRequest::for_stored_task(self.session.keys, lock, lasts);
         let mut taken = self.session.locks().take(&request, limit)?;
-        let is_batch_member = !first.batch.is_empty();
+        let is_batch_member = !message.batch.is_empty();
         if taken.is_none() && is_batch_member {
             // Its batch may replace a cancelled one, whose tasks are still being ended and will soon release their locks.
-            if self.cancelled_just_before(first)?.iter().any(|id| *id != first.batch) {
+            if self.cancelled_just_before(message)?.iter().any(|id| *id != message.batch) {
                 return Ok(Delivery::WaitsForLock);
             }
             // The holder may have ended already, with the release of its lock still to come. Do those releases and retry.
@@ -159,11 +242,11 @@ impl Recipient<'_> {
 
         let Some(taken) = taken else {
             log_duplicate(&lock.name);
-            self.apply(messages, &LockOutcome::HeldByOther)?;
+            self.apply(message, &LockOutcome::HeldByOther)?;
             return Ok(Delivery::Done);
         };
         let is_new =
-            self.apply(messages, &LockOutcome::Taken(unique_lock(&taken.lock.name)))? == Value::Int(1);
+            self.apply(message, &LockOutcome::Taken(unique_lock(&taken.lock.name)))? == Value::Int(1);
         if !is_new && taken.was_free {
             // The task was delivered before, and has ended since. Nobody else would release the lock that this repeat took.
             self.session.locks().undo_take(&request, limit)?;
@@ -184,10 +267,17 @@ impl Recipient<'_> {
         self.session.query(&key, &range)
     }
 
-    /// Runs the script, and returns its reply.
-    fn apply(&mut self, messages: &[OutboxMessage], lock: &LockOutcome) -> Result<Value, CallError> {
+    /// Runs the script for one message, and returns its reply.
+    fn apply(&mut self, message: &OutboxMessage, lock: &LockOutcome) -> Result<Value, CallError> {
+        let eval = self.command(&[message], lock);
+        self.session.send(&self.session.keys.stream, &eval)
+    }
+
+    fn command(&self, messages: &[&OutboxMessage], lock: &LockOutcome) -> Cmd {
         let Session { store, keys, .. } = self.session;
-        let cancelled = self.cancelled_at_source(messages)?;
+        let batches = HashSet::<&String>::from_iter(messages.iter().map(|message| &message.batch));
+        let cancelled =
+            Vec::from_iter(self.cancelled.iter().filter(|id| batches.contains(id)).map(String::as_str));
 
         let lock_keys = match lock {
             LockOutcome::LeftToScript(keys) => Vec::from_iter(keys.iter().map(String::as_str)),
@@ -198,21 +288,7 @@ impl Recipient<'_> {
         for message in messages {
             eval.arg(&message.packed);
         }
-        self.session.send(&keys.stream, &eval)
-    }
-
-    /// The batches of these messages that the source knows to be cancelled. This queue may not have heard of that yet.
-    fn cancelled_at_source(&mut self, messages: &[OutboxMessage]) -> Result<Vec<String>, CallError> {
-        let has_members = messages.iter().any(|message| message.is_task() && !message.batch.is_empty());
-        if !has_members || self.source.name == self.session.store.name {
-            return Ok(Vec::new());
-        }
-
-        let key = self.source.keys.cancelled();
-        let mut cancelled: Vec<String> = self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(-1))?;
-        let batches = HashSet::<&String>::from_iter(messages.iter().map(|message| &message.batch));
-        cancelled.retain(|id| batches.contains(id));
-        Ok(cancelled)
+        eval
     }
 }
 

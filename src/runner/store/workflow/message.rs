@@ -1,15 +1,11 @@
 //! A message in an outbox.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
 use redis::Value;
 
 use crate::runner::model::{UniqueLock, queue_of_batch};
 use crate::runner::store::reply::decode;
-
-/// How many tasks are delivered together if they need locks or have several targets.
-const MAX_MIXED_TASKS: usize = 200;
 
 pub(super) struct OutboxMessage {
     /// It counts up from the Unix µs at which the message was written.
@@ -41,26 +37,6 @@ pub(super) enum Locking {
     InScript,
     /// Each task is delivered alone, after a call that takes its lock.
     OneByOne,
-}
-
-/// How many of the first messages can be delivered with one call for each target: at least one.
-///
-/// Only tasks may overtake the messages for other targets, and only other tasks. A batch could otherwise finish early.
-pub(super) fn deliverable_together(messages: &[OutboxMessage], locking: Locking) -> usize {
-    let same_target = messages.iter().take_while(|it| it.queue == messages[0].queue && it.lock.is_none());
-    let tasks =
-        messages.iter().take_while(|it| it.is_task() && (it.lock.is_none() || locking == Locking::InScript));
-    same_target.count().max(tasks.take(MAX_MIXED_TASKS).count()).max(1)
-}
-
-/// Puts each target's messages together, in their order. The target with the oldest message comes first, since there may be
-/// time for only one.
-pub(super) fn group_by_target(messages: &mut [OutboxMessage]) {
-    let mut oldest: HashMap<String, u64> = HashMap::new();
-    for message in messages.iter() {
-        oldest.entry(message.queue.clone()).or_insert(message.number);
-    }
-    messages.sort_by_key(|message| oldest[&message.queue]);
 }
 
 impl OutboxMessage {

@@ -9,6 +9,8 @@
 //! An instance that serves the source queue forwards the messages, or else the leader. If it dies, another continues within
 //! about 5 s.
 //!
+//! All targets get their messages in the same round trip, as far as [`order`](super::order) allows.
+//!
 //! If Redis refuses a message for one target, those for other queues go ahead, with two exceptions:
 //!
 //! - If a batch's final task is in the refusing queue, that batch's follow-ups wait too. Otherwise the batch could finish
@@ -17,13 +19,14 @@
 //!   behind it.
 
 use std::cell::OnceCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::time::Duration;
 
 use rand::RngExt;
 use redis::cmd;
 
-use super::message::{Delivery, Locking, OutboxMessage, deliverable_together, group_by_target};
+use super::message::{Delivery, Locking, OutboxMessage};
+use super::order::{SkippedMessages, next_round};
 use crate::base::{Instant, rng};
 use crate::redis::Generation;
 use crate::runner::error::{Error, ErrorKind};
@@ -58,10 +61,7 @@ pub(crate) struct Forwarder {
 struct OutboxPass {
     /// The number of the last message that was delivered or skipped.
     position: u64,
-    /// The targets with a skipped message, which later ones must not overtake.
-    skipped_queues: HashSet<String>,
-    /// The batches with a skipped count. Their follow-ups wait, or a batch could finish early.
-    skipped_batches: HashSet<String>,
+    skipped: SkippedMessages,
     /// When to try the skipped messages again.
     retry_at: Option<Instant>,
     /// The target queues by name, with the options that their runners have registered.
@@ -93,26 +93,12 @@ impl Forwarder {
 }
 
 impl OutboxPass {
-    fn must_skip(&self, message: &OutboxMessage) -> bool {
-        self.skipped_queues.contains(&message.queue) || self.skipped_batches.contains(&message.batch)
-    }
-
-    /// Splits messages with the same target before the first that must be skipped.
-    fn split_at_blocked<'a>(&self, run: &'a [OutboxMessage]) -> (&'a [OutboxMessage], &'a [OutboxMessage]) {
-        run.split_at(run.iter().take_while(|message| !self.must_skip(message)).count())
-    }
-
-    /// Like [`skip`](Self::skip), and keeps the next pass from beginning before the `pause` is over.
-    fn skip_for(&mut self, messages: &[OutboxMessage], pause: Duration) {
-        self.skip(messages);
+    /// Skips these messages, and keeps the next pass from beginning before the `pause` is over.
+    fn skip_for(&mut self, messages: &[&OutboxMessage], pause: Duration) {
+        for message in messages {
+            self.skipped.add(message);
+        }
         self.retry_at = self.retry_at.max(Some(Instant::now() + pause));
-    }
-
-    /// Skips messages with the same target, and from now on all that must not overtake them.
-    fn skip(&mut self, messages: &[OutboxMessage]) {
-        self.skipped_queues.insert(messages[0].queue.clone());
-        let counts = messages.iter().filter(|message| !message.is_task() && !message.batch.is_empty());
-        self.skipped_batches.extend(counts.map(|count| count.batch.clone()));
     }
 }
 
@@ -222,7 +208,7 @@ impl OutboxStore<'_> {
         let mut is_late = false;
         loop {
             // This comes even after the time is up, since it deletes the messages that were delivered.
-            let mut messages = self.read_next(forwarder, &delivered)?;
+            let messages = self.read_next(forwarder, &delivered)?;
             if messages.is_empty() {
                 // The outbox ends here, or somebody else has the lease. This pass can get no further, so `start_over_if_due`
                 // must not wait for it to reach `previous_end`.
@@ -233,68 +219,64 @@ impl OutboxStore<'_> {
                 return Ok(true);
             }
 
-            delivered = self.deliver_until(&mut messages, &mut forwarder.pass, end, &report)?;
+            delivered = self.deliver_until(&messages, &mut forwarder.pass, end, &report)?;
             is_late = Instant::now() >= end;
         }
     }
 
-    /// Delivers or skips messages until a delivery ends after `end`. Returns the numbers of those that were delivered.
+    /// Delivers or skips messages until a round ends after `end`. Returns the numbers of those that were delivered.
     fn deliver_until(
         &mut self,
-        mut messages: &mut [OutboxMessage],
+        messages: &[OutboxMessage],
         pass: &mut OutboxPass,
         end: Instant,
         report: impl Fn(Error),
     ) -> Result<Vec<u64>, Error> {
         let locking = self.prepare_locking(messages);
+        let mut left = Vec::from_iter(messages);
         let mut delivered = Vec::new();
         let mut is_late = false;
-
-        while !messages.is_empty() {
-            let (part, rest) = messages.split_at_mut(deliverable_together(messages, locking));
-            let last_number = part[part.len() - 1].number;
-            group_by_target(part);
-
-            for run in part.chunk_by(|one, other| one.queue == other.queue) {
-                if is_late {
-                    // The position stays before this part, so that the rest of it is read again.
-                    return Ok(delivered);
-                }
-                let (free, blocked) = pass.split_at_blocked(run);
-                if !free.is_empty() {
-                    let count = self.deliver_or_skip(free, locking, pass, &report)?;
-                    delivered.extend(free[..count].iter().map(|message| message.number));
-                    is_late = Instant::now() >= end;
-                }
-                if !blocked.is_empty() {
-                    pass.skip(blocked);
-                }
+        loop {
+            pass.skipped.remove_blocked(&mut left);
+            if left.is_empty() || is_late {
+                break;
             }
-            pass.position = last_number;
-            messages = rest;
+
+            let runs = next_round(&mut left, locking);
+            let deliveries = self.deliver(&runs, locking, &mut pass.targets);
+            for (run, delivery) in runs.iter().zip(deliveries) {
+                let count = self.conclude(run, delivery, locking, pass, &report)?;
+                delivered.extend(run[..count].iter().map(|message| message.number));
+            }
+            is_late = Instant::now() >= end;
         }
+
+        // The messages that are left have to be read again.
+        pass.position = left.first().map_or(messages[messages.len() - 1].number, |first| first.number - 1);
         Ok(delivered)
     }
 
-    /// Delivers a run of messages with the same target, or notes in `pass` that they are skipped. Returns how many of the
-    /// first were delivered. Fails only if the outbox may be on another server by now; other errors go to `report`.
-    fn deliver_or_skip(
+    /// Returns how many of a run's first messages were delivered, and notes in `pass` that the others are skipped.
+    /// Fails only if the outbox may be on another server by now; other errors go to `report`.
+    fn conclude(
         &mut self,
-        run: &[OutboxMessage],
+        run: &[&OutboxMessage],
+        delivery: Result<Delivery, Error>,
         locking: Locking,
         pass: &mut OutboxPass,
         report: &impl Fn(Error),
     ) -> Result<usize, Error> {
         let shares_locks = run.len() > 1 && run.iter().any(|message| message.lock.is_some());
-        match self.deliver(run, locking, &mut pass.targets) {
+        match delivery {
             Ok(Delivery::Done) => return Ok(run.len()),
             Ok(Delivery::WaitsForLock) => pass.skip_for(run, TRY_LOCK_EVERY),
             Err(error) if self.session.connection.is_outdated() => return Err(error),
             // An ACL that denies one lock's key refuses the whole call. The messages before that one can still go.
             Err(error) if shares_locks && !error.may_pass() => {
-                for (count, single) in run.chunks(1).enumerate() {
-                    if self.deliver_or_skip(single, locking, pass, report)? == 0 {
-                        pass.skip(&run[count..]);
+                for (count, &single) in run.iter().enumerate() {
+                    let delivery = self.deliver(&[vec![single]], locking, &mut pass.targets).swap_remove(0);
+                    if self.conclude(&[single], delivery, locking, pass, report)? == 0 {
+                        // The others are tasks for the same queue, and so wait behind this one.
                         return Ok(count);
                     }
                 }
@@ -320,36 +302,5 @@ impl OutboxStore<'_> {
         let reply = self.session.send(&keys.stream, &eval).map_err(failed)?;
         let messages = list(reply).and_then(|values| values.into_iter().map(OutboxMessage::parse).collect());
         messages.ok_or_else(|| failed(malformed()))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use redis::Value;
-
-    use super::*;
-
-    fn task(number: i64, queue: &str, batch: &str) -> OutboxMessage {
-        let text = |text: &str| Value::BulkString(text.as_bytes().to_vec());
-        let no_lock = Value::Array(Vec::new());
-        let row = vec![Value::Int(number), text("task"), text(queue), no_lock, text(batch), text("packed")];
-        OutboxMessage::parse(Value::Array(row)).expect("a valid row")
-    }
-
-    #[test]
-    fn the_target_of_the_oldest_message_goes_first() {
-        let mut messages =
-            [task(1, "urgent", ""), task(2, "bulk", ""), task(3, "bulk", ""), task(4, "urgent", "")];
-        group_by_target(&mut messages);
-        assert_eq!(messages.map(|message| message.number), [1, 4, 2, 3]);
-    }
-
-    #[test]
-    fn a_blocked_follow_up_holds_up_only_later_ones() {
-        let mut pass = OutboxPass::default();
-        pass.skipped_batches.insert("refused".to_owned());
-        let run = [task(1, "a", ""), task(2, "a", "refused"), task(3, "a", "")];
-        let (free, blocked) = pass.split_at_blocked(&run);
-        assert_eq!((free.len(), blocked.len()), (1, 2));
     }
 }
