@@ -114,7 +114,7 @@ const FIXED_TARGETS: &[(&str, &str, &str)] = &[
     (WORKER, "holding::heartbeat", "taskrunner::runner::worker::heartbeat"),
     (WORKER, "holding::returns", "taskrunner::runner::worker::returns"),
     (WORKER, "running::admission", "taskrunner::runner::worker::admission"),
-    (WORKER, "running::hold_back", "taskrunner::runner::worker::admission"),
+    (WORKER, "running::bulk_admission", "taskrunner::runner::worker::admission"),
     (WORKER, "running::crashes", "taskrunner::runner::worker::crashes"),
     (WORKER, "running::expiry", "taskrunner::runner::worker::expiry"),
     (WORKER, "running::handler", "taskrunner::runner::worker::handler"),

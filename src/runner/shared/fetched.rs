@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use super::progress::ProgressTracker;
@@ -20,7 +20,7 @@ const SHORTEST_HEARTBEAT: Duration = Duration::from_millis(10);
 /// The most bytes in a batch of several entries. One long task keeps its whole batch in memory.
 const BATCH_BYTES: usize = 128 << 10;
 
-/// The most entries and bytes in a preview. One script can hold back that many.
+/// The most entries and bytes in a preview. One script can check that many against their limits.
 const PREVIEW_ENTRIES: usize = 200;
 const PREVIEW_BYTES: usize = 1 << 20;
 
@@ -34,6 +34,8 @@ pub(crate) struct EntryBatch {
     confirmation: Mutex<Confirmation>,
     /// A confirmation has run out before the next one arrived.
     has_lapsed: AtomicBool,
+    /// How often the connections had been interrupted when the first of its entries got a permit here.
+    admitted_after: OnceLock<u64>,
 }
 
 /// The last delivery or heartbeat by which a server has said that this instance holds some entries.
@@ -56,6 +58,8 @@ struct TrackedEntry {
     is_uncharged: AtomicBool,
     /// It has been in a [preview](FetchedBatches::preview).
     is_previewed: AtomicBool,
+    /// Its limits have given it a permit since it was fetched.
+    is_admitted: AtomicBool,
     /// When this instance learned that somebody has cancelled the task.
     cancelled_at: OnceLock<Instant>,
     /// Set when its task begins.
@@ -148,6 +152,7 @@ impl EntryBatch {
             is_foreign: AtomicBool::new(false),
             is_uncharged: AtomicBool::new(false),
             is_previewed: AtomicBool::new(false),
+            is_admitted: AtomicBool::new(false),
             cancelled_at: OnceLock::new(),
             run: OnceLock::new(),
         });
@@ -158,6 +163,7 @@ impl EntryBatch {
             // Unconfirmed: this deadline has passed.
             confirmation: Mutex::new(Confirmation { generation: 0, deadline: Instant::from_nanos(0) }),
             has_lapsed: AtomicBool::new(false),
+            admitted_after: OnceLock::new(),
         })
     }
 
@@ -356,6 +362,18 @@ impl FetchedEntry {
         self.batch.entries[self.index].is_uncharged.store(is_uncharged, Ordering::Release);
     }
 
+    /// Its limits have given it a permit, in a call that began after this many interruptions of the connections.
+    pub(crate) fn set_admitted(&self, interruptions: u64) {
+        self.batch.admitted_after.get_or_init(|| interruptions);
+        self.batch.entries[self.index].is_admitted.store(true, Ordering::Release);
+    }
+
+    /// Whether it has got a permit here. A further interruption voids that, since a failover may have lost the permit.
+    pub(crate) fn is_admitted(&self, interruptions: u64) -> bool {
+        self.batch.entries[self.index].is_admitted.load(Ordering::Acquire)
+            && self.batch.admitted_after.get() == Some(&interruptions)
+    }
+
     /// Names this attempt in a message.
     pub(crate) fn describe(&self, task: &str, queue: &str) -> String {
         let entry = self.entry();
@@ -392,7 +410,8 @@ pub(crate) struct FetchedBatches {
     batches: Mutex<Vec<FetchedBatch>>,
     /// By consumer.
     returned: Mutex<BTreeMap<Arc<str>, Vec<ReturnedEntry>>>,
-    is_previewing: AtomicBool,
+    is_previewing: Mutex<bool>,
+    preview_ended: Condvar,
 }
 
 #[derive(Debug)]
@@ -407,6 +426,16 @@ pub(crate) struct DueHeartbeat {
     pub(crate) batch: Arc<EntryBatch>,
     /// When it had the heartbeat before this one.
     last_heartbeat: Instant,
+}
+
+/// Lets the next preview begin when it is dropped.
+struct PreviewGuard<'a>(&'a FetchedBatches);
+
+impl Drop for PreviewGuard<'_> {
+    fn drop(&mut self) {
+        *locked(&self.0.is_previewing) = false;
+        self.0.preview_ended.notify_all();
+    }
 }
 
 impl FetchedBatches {
@@ -469,29 +498,45 @@ impl FetchedBatches {
         self.all().into_iter().flat_map(of_batch).collect()
     }
 
-    /// Shows `visit` the next entries that wait for a worker, the oldest first. Workers can still take them meanwhile.
+    /// Shows `visit` the next entries whose tasks have not started, the oldest first, unless `wanted` has been among them. They
+    /// end before the first batch that `is_confirmed` rejects. Workers can still take them meanwhile.
     ///
-    /// Each entry is shown only once. To keep their order, this does nothing while another thread is in it.
-    pub(crate) fn preview(&self, visit: impl FnOnce(&[FetchedEntry])) {
-        if self.is_previewing.swap(true, Ordering::Acquire) {
+    /// Each entry is shown only once. To keep their order, this first waits for the preview of another thread, and does nothing if
+    /// that outlasts `limit`.
+    pub(crate) fn preview(
+        &self,
+        wanted: &FetchedEntry,
+        limit: Duration,
+        is_confirmed: impl Fn(&EntryBatch) -> bool,
+        visit: impl FnOnce(&[FetchedEntry]),
+    ) {
+        let tracked = &wanted.batch.entries[wanted.index];
+        let has_answer = || tracked.is_admitted.load(Ordering::Acquire) || wanted.is_settled();
+        let must_wait = |is_previewing: &mut bool| *is_previewing && !has_answer();
+        let waited = self.preview_ended.wait_timeout_while(locked(&self.is_previewing), limit, must_wait);
+        let (mut is_previewing, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        if *is_previewing || tracked.is_previewed.load(Ordering::Relaxed) {
             return;
         }
-        visit(&self.next_preview());
-        self.is_previewing.store(false, Ordering::Release);
+        *is_previewing = true;
+        drop(is_previewing);
+
+        let _guard = PreviewGuard(self);
+        visit(&self.next_preview(is_confirmed));
     }
 
-    fn next_preview(&self) -> Vec<FetchedEntry> {
+    fn next_preview(&self, is_confirmed: impl Fn(&EntryBatch) -> bool) -> Vec<FetchedEntry> {
         let mut entries = Vec::new();
         let mut bytes = 0;
         for batch in self.all() {
             for (index, tracked) in batch.entries.iter().enumerate() {
-                if tracked.state.load(Ordering::Acquire) != WAITING
-                    || tracked.is_previewed.load(Ordering::Relaxed)
-                {
+                let is_unstarted = matches!(tracked.state.load(Ordering::Acquire), WAITING | RUNNING)
+                    && tracked.run.get().is_none();
+                if !is_unstarted || tracked.is_previewed.load(Ordering::Relaxed) {
                     continue;
                 }
                 bytes += tracked.entry.size();
-                if entries.len() == PREVIEW_ENTRIES || bytes > PREVIEW_BYTES {
+                if entries.len() == PREVIEW_ENTRIES || bytes > PREVIEW_BYTES || !is_confirmed(&batch) {
                     return entries;
                 }
                 tracked.is_previewed.store(true, Ordering::Relaxed);

@@ -10,6 +10,7 @@
 //! again, without counting this delivery.
 
 mod admission;
+mod bulk_admission;
 mod check;
 pub(super) mod crashes;
 mod execute;
@@ -17,7 +18,6 @@ pub(super) mod expiry;
 mod failure;
 pub(crate) mod handler;
 mod held_task;
-mod hold_back;
 mod late;
 pub(crate) mod metrics;
 mod owed_lock;

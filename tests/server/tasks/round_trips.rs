@@ -248,6 +248,28 @@ fn tasks_without_a_permit_are_held_back_together_and_then_each_runs_once() {
 }
 
 #[test]
+fn tasks_without_a_permit_get_theirs_together_and_keep_their_order() -> TaskResult {
+    const KEYS: u32 = TASKS / 3;
+    let server = Server::start();
+    let counter = CallCounter::new(&server, &["limits/start", "limits/hold_back"]);
+    // Like a requeue, this producer knows nothing of the limit.
+    dispatch_all(&client_at(&server.url()), &job())?;
+    let (note, runs) = noting::<u32>();
+    let limited = job().concurrency_by(1, |number| (number % KEYS).to_string());
+    let runner = runner_at(&counter.relay.url()).workers(100).task(limited, note).start()?;
+
+    let mut ran = Vec::from_iter((0..TASKS).map(|_| runs.recv_timeout(CAP).expect("a task runs").0));
+    runner.stop(CAP)?;
+    // This sort keeps the order within each key.
+    ran.sort_by_key(|number| number % KEYS);
+    assert_eq!(ran, Vec::from_iter((0..KEYS).flat_map(|key| [key, key + KEYS, key + 2 * KEYS])));
+    let calls = counter.take();
+    assert!(calls <= TASKS / 5, "{calls} calls");
+    assert_eq!(server.command(&["KEYS", "*:limit*"]).list(), []);
+    Ok(())
+}
+
+#[test]
 #[ignore = "slow"]
 fn tasks_in_any_state_are_cancelled_together_and_without_a_search() {
     on_server_and_cluster(|server, url| {

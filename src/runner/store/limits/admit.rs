@@ -51,6 +51,8 @@ pub(crate) struct HoldRequest<'a> {
 pub(crate) struct HoldReply {
     /// The positions of the requests whose tasks have left the stream.
     pub(crate) held_back: Vec<usize>,
+    /// The positions of those whose tasks have got their permits, and stay fetched.
+    pub(crate) admitted: Vec<usize>,
     /// The time until the limits' next timer.
     pub(crate) timer: Option<Duration>,
 }
@@ -127,8 +129,8 @@ impl LimitStore<'_> {
         Ok(StartReply { admission, timer: timer_micros.map(Duration::from_micros) })
     }
 
-    /// Holds back those of these tasks that have to wait, as [`admit`](Self::admit) would. It admits none, so it is safe while
-    /// workers ask for the same tasks.
+    /// Holds back those of these tasks that have to wait, as [`admit`](Self::admit) would, and gives the others their permits. It
+    /// charges no start, and is safe while workers ask for the same tasks.
     pub(crate) fn hold_back(&mut self, requests: &[HoldRequest<'_>]) -> Result<HoldReply, Error> {
         let Session { store, keys, .. } = self.session;
         let mut values = Packer::default();
@@ -143,8 +145,9 @@ impl LimitStore<'_> {
 
         let mut eval = eval_ending(store, HOLD_BACK, &[]);
         eval.arg(values.0);
-        let (held_back, timer_micros): (_, Option<u64>) = self.call(&eval, "check tasks against")?;
-        Ok(HoldReply { held_back, timer: timer_micros.map(Duration::from_micros) })
+        let (held_back, timer_micros, admitted): (_, Option<u64>, _) =
+            self.call(&eval, "check tasks against")?;
+        Ok(HoldReply { held_back, admitted, timer: timer_micros.map(Duration::from_micros) })
     }
 
     /// Charges the starts of admitted tasks to their rates. It is safe to repeat. Returns the time until the next timer.

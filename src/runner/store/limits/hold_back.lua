@@ -1,8 +1,9 @@
--- Holds back those of some fetched tasks that are new to their limits and have to wait. It leaves the others unchanged.
+-- Checks fetched tasks that are new to their limits. It holds back those that have to wait, and gives the others their permits.
 -- To *hold back* a task is to move it from the stream to the waiting line of a *lane*, which is one key of a limit.
 -- KEYS: those of `queue`.
 -- ARGV: those of `queue`; then a MessagePack list with, for each task, the list that `read_request` takes.
--- Returns the positions of the tasks that it has held back, from 0, and the µs until the next timer.
+-- Returns the positions of the tasks that it has held back, from 0; the µs until the next timer; and the positions of those that
+-- have got their permits. It has left all others unchanged.
 --#include "../includes/access.lua"
 --#include "../includes/queue.lua"
 --#include "fetched.lua"
@@ -35,48 +36,45 @@ local function declare_lanes(list)
   return lanes_by_list[list]
 end
 
-local function has_to_wait(lane_names)
-  for _, name in ipairs(lane_names) do
-    if not limits.permits.is_free(limits.lane(name)) then return true end
-  end
-  return false
-end
-
--- Creates a record for a task that has to wait. Returns true if so; the caller then removes its entry from the stream.
-local function hold_back(request)
+-- Creates a task's record, with its permits or its place in a line. Returns 'admitted' or 'held', or nil if it has done nothing.
+-- The caller removes a held task's entry from the stream.
+local function check(request)
   local lane_names = declare_lanes(request.lane_list)
-  if not has_to_wait(lane_names) then return false end
   -- A worker may have asked to start it meanwhile. It has then left the stream, or has a record.
-  if not is_still_fetched(queue, request) or limits.peek(request.id) then return false end
-  if has_cancellations and is_cancelled(queue, request) then return false end
+  if not is_still_fetched(queue, request) or limits.peek(request.id) then return nil end
+  if has_cancellations and is_cancelled(queue, request) then return nil end
   local fields = fields_to_hold(queue, request)
-  if not fields then return false end
+  if not fields then return nil end
 
   local task = limits.new_task(request.id, request.entry)
-  limits.hold_back(task, fields)
   -- The task gets a copy, since the list of names is shared.
   limits.permits.set_lanes(task, {unpack(lane_names)})
-  -- This puts it into the line of its first full lane. Should it pass them all, the commit appends it to the stream again.
-  if limits.advance(task) then limits.admit(task) end
+  -- This puts it into the line of its first full lane, if there is one.
+  if limits.advance(task) then
+    limits.check_after(task, limits.now)
+    return 'admitted'
+  end
+
+  limits.hold_back(task, fields)
   -- It waits at its first lane. The next task probably belongs right behind it, so `find_place` looks there first.
   if task.passed == 0 then limits.lane(task.lanes[1]).just_joined = task end
-  return true
+  return 'held'
 end
 
-local held, positions = {}, {}
+local held_requests = {}
+local positions = {held = {}, admitted = {}}
 for i, values in ipairs(sent_requests) do
   if limits.peeks >= MOST_PEEKS then break end
   local request = read_request(values)
-  if hold_back(request) then
-    table.insert(held, request)
-    table.insert(positions, i - 1)
-  end
+  local outcome = check(request)
+  if outcome then table.insert(positions[outcome], i - 1) end
+  if outcome == 'held' then table.insert(held_requests, request) end
 end
 
-if #held > 0 then
+if #positions.held + #positions.admitted > 0 then
   -- The commit can take these tasks out of their lines again.
   for _, lane in pairs(limits.lanes) do lane.just_joined = nil end
   limits.commit(true)
-  remove_entries(queue, held)
 end
-return {positions, limits.next_timer()}
+if #held_requests > 0 then remove_entries(queue, held_requests) end
+return {positions.held, limits.next_timer(), positions.admitted}

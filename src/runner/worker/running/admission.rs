@@ -9,9 +9,9 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
+use super::bulk_admission::{BulkAnswer, ask_with_others};
 use super::handler::Handler;
 use super::held_task::{HeldTask, TaskFailure};
-use super::hold_back::hold_back_waiting;
 use crate::base::log;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
@@ -71,7 +71,13 @@ fn check_permit(
     handler.check_queue(&store.name);
 
     // In a stream that keeps its entries, the permit may be another group's.
-    let has_permit = store.options.delete_on_ack && entry.is_admitted(lanes);
+    let came_with_permit = store.options.delete_on_ack && entry.is_admitted(lanes);
+    let has_permit = came_with_permit
+        || match ask_with_others(task, handler, message) {
+            BulkAnswer::Admitted => true,
+            BulkAnswer::HeldBack => return LimitCheck::Done,
+            BulkAnswer::Undecided => false,
+        };
     let rate_use = RateUse::of(handler, message);
     let may_be_replaced = may_be_replaced(task, handler);
 
@@ -195,7 +201,6 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
                 queue.intake.refused_task_held_back();
             }
             fetched.end_heartbeats();
-            hold_back_waiting(instance, queue);
             LimitCheck::Done
         }
         // A copy of the task, with the same id, has not ended. This entry tries again after the reclaim delay.
