@@ -8,7 +8,7 @@ use redis::{Cmd, Value, cmd};
 
 use super::Connector;
 use super::handshake::{Handshake, field, text};
-use crate::base::Instant;
+use crate::base::{Instant, log};
 use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::poller::{Poller, Pollers, SentinelPoller};
 use crate::redis::endpoint::primary::votes::{PollResult, Vote};
@@ -35,6 +35,12 @@ struct PolledSentinel {
     connector: Connector,
     sentinels: Arc<Sentinels>,
     number: usize,
+}
+
+/// An answer, and the connection over which it came.
+struct Opinion {
+    vote: Vote,
+    stream: Stream,
 }
 
 impl Connector {
@@ -68,8 +74,9 @@ impl Connector {
         let mut kept = None;
         let thread = Poller::start(interval, move |end| {
             let limit = sentinel.sentinels.requested_poll_limit().clamp(POLL_LIMIT, LONGEST_POLL);
-            sentinel
-                .poll(&mut kept, &end.at_most(first_limit.take().map_or(limit, |first| first.min(limit))));
+            let limit = first_limit.take().map_or(limit, |first| first.min(limit));
+            let second = if kept.is_some() { sentinel.second_opinion(end) } else { None };
+            sentinel.poll(&mut kept, second, &end.at_most(limit));
             // Only a poll that succeeds keeps its connection.
             if kept.is_some() { interval } else { POLL_BACKOFF.max(interval) }
         })?;
@@ -78,11 +85,23 @@ impl Connector {
 }
 
 impl PolledSentinel {
-    fn poll(&self, kept: &mut Option<Stream>, deadline: &Deadline) {
+    /// Asks over a new connection, if the Sentinel's server keeps failing. The address may lead to another Sentinel too.
+    fn second_opinion(&self, end: &Deadline) -> Option<Opinion> {
+        if !self.sentinels.claim_second_opinion(self.number) {
+            return None;
+        }
+        // The kept connection decides whether the Sentinel is available.
+        let answer = self.ask_over_new_connection(&end.at_most(POLL_LIMIT));
+        answer
+            .inspect_err(|error| log::debug!("could not ask a Sentinel over a new connection: {error}"))
+            .ok()
+    }
+
+    fn poll(&self, kept: &mut Option<Stream>, second: Option<Opinion>, deadline: &Deadline) {
         let Self { sentinels, number, .. } = self;
         let began_at = Instant::now();
         sentinels.set_running_since(*number, Some(began_at));
-        let answer = self.ask(kept, deadline);
+        let answer = self.ask(kept, second, deadline);
         sentinels.set_running_since(*number, None);
 
         match answer {
@@ -100,30 +119,50 @@ impl PolledSentinel {
     /// Asks over a new connection, beside a regular poll. That one reports any failure.
     fn extra_poll(&self, end: &Deadline) {
         let began_at = Instant::now();
-        if let Ok(named) = self.ask(&mut None, &end.at_most(LONGEST_POLL)) {
+        if let Ok(Opinion { vote, .. }) = self.ask_over_new_connection(&end.at_most(LONGEST_POLL)) {
+            let named = PollResult::Named { vote, is_same_connection: false };
             self.sentinels.record(self.number, began_at, named, None);
         }
     }
 
-    /// Asks for the primary, over the `kept` connection if that still works. A new connection is left there.
-    fn ask(&self, kept: &mut Option<Stream>, deadline: &Deadline) -> Result<PollResult, CallError> {
-        let sentinel = &self.sentinels.servers[self.number];
-        let primary = &self.sentinels.primary;
-        if let Some(stream) = kept.take() {
-            let deadline = deadline.at_most(KEPT_LIMIT);
-            let mut handshake = self.connector.handshake(sentinel, stream, &deadline);
-            if let Ok(vote) = handshake.ask_again(primary) {
-                *kept = Some(handshake.stream);
-                return Ok(PollResult::Named { vote, is_same_connection: true });
+    /// Asks for the primary, over the `kept` connection if that still works. The answer's connection is left there.
+    fn ask(
+        &self,
+        kept: &mut Option<Stream>,
+        second: Option<Opinion>,
+        deadline: &Deadline,
+    ) -> Result<PollResult, CallError> {
+        let own = kept.take().and_then(|stream| self.ask_over(stream, &deadline.at_most(KEPT_LIMIT)).ok());
+        let (opinion, is_same_connection) = match (own, second) {
+            (Some(own), Some(second)) if self.sentinels.prefers(self.number, &second.vote, &own.vote) => {
+                log::info!(
+                    "{} keeps failing, so the poll of {} moves to another Sentinel there, which names {}",
+                    own.vote.server,
+                    self.sentinels.servers[self.number].address,
+                    second.vote.server
+                );
+                (second, false)
             }
-        }
-        let (vote, stream) =
-            self.connector.open(&sentinel.address, sentinel.tls, deadline, |stream, deadline| {
-                let mut handshake = self.connector.handshake(sentinel, stream, deadline);
-                Ok((handshake.ask(primary)?, handshake.stream))
-            })?;
-        *kept = Some(stream);
-        Ok(PollResult::Named { vote, is_same_connection: false })
+            (Some(own), _) => (own, true),
+            (None, _) => (self.ask_over_new_connection(deadline)?, false),
+        };
+        *kept = Some(opinion.stream);
+        Ok(PollResult::Named { vote: opinion.vote, is_same_connection })
+    }
+
+    fn ask_over(&self, stream: Stream, deadline: &Deadline) -> Result<Opinion, CallError> {
+        let mut handshake = self.connector.handshake(&self.sentinels.servers[self.number], stream, deadline);
+        let vote = handshake.ask_again(&self.sentinels.primary)?;
+        Ok(Opinion { vote, stream: handshake.stream })
+    }
+
+    fn ask_over_new_connection(&self, deadline: &Deadline) -> Result<Opinion, CallError> {
+        let sentinel = &self.sentinels.servers[self.number];
+        self.connector.open(&sentinel.address, sentinel.tls, deadline, |stream, deadline| {
+            let mut handshake = self.connector.handshake(sentinel, stream, deadline);
+            let vote = handshake.ask(&self.sentinels.primary)?;
+            Ok(Opinion { vote, stream: handshake.stream })
+        })
     }
 }
 
@@ -159,8 +198,9 @@ impl Handshake<'_> {
     /// Sends the two questions, after `auth` if it is given, and returns their replies.
     fn send_questions(&mut self, auth: Option<Cmd>, primary: &str) -> Result<Vec<Value>, CallError> {
         let auths = auth.iter().len();
-        // During a failover only the second reply names the promoted server. In this order an old server never comes with
-        // a new epoch, whatever happens between the two.
+        // During a failover only the second reply names the promoted server. In this order, a failover between the two
+        // cannot pair the old server with the new epoch. A Sentinel that cannot resolve the new primary's name still does
+        // that, and then only a majority outvotes it.
         let questions =
             ["MASTER", "GET-MASTER-ADDR-BY-NAME"].map(|it| cmd("SENTINEL").arg(it).arg(primary).take());
         let commands: Vec<_> = auth.into_iter().chain(questions).collect();

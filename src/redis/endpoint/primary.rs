@@ -5,57 +5,29 @@
 //!
 //! - [`votes`] keeps the Sentinels' answers, and ranks the servers.
 //! - [`search`] leads a new connection to its server.
+//! - [`second_opinion`] says when a poll leaves its Sentinel for another one at the same address.
 //! - This file says which open connections must close. An old primary accepts writes that it will discard, and nothing on
 //!   an open connection reveals that.
 
 #[cfg(test)]
 mod model;
+mod rule;
 pub(in crate::redis) mod search;
+mod second_opinion;
 pub(in crate::redis) mod votes;
 
+use self::rule::Rule;
+use self::second_opinion::TrackRecord;
 use self::votes::{PollResult, Votes};
 use super::server::Address;
 use crate::base::Instant;
-
-/// The rules of the choice. They have names so that the model can switch each one off, and show that it is needed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Rule {
-    /// A server is never used while more Sentinels name better ones.
-    OutvotedIsBarred,
-    /// Another address of a better server, known by its run id, is an *alias*. That server's votes do not count against it,
-    /// since a client may reach only the alias.
-    AliasIsNotOutvoted,
-    /// A connection to an alias must confirm the run id. An address such as 127.0.0.1 can lead it elsewhere.
-    AliasIsConfirmed,
-    /// Any other server may be used once the better ones have failed. That is a *fallback*.
-    FallsBack,
-    /// A fallback ends when a better server works.
-    FallbackEnds,
-    /// A Sentinel that stops answering keeps its vote.
-    VoteStands,
-    /// It loses that vote after a few minutes.
-    VoteLapses,
-    /// Meanwhile, that vote follows a Sentinel that agreed with it and announces a failover.
-    VoteFollowsFailover,
-    /// It also follows if most Sentinels move from its server to one other in any way, as when they are rebuilt.
-    VoteFollowsMajority,
-    /// A new connection waits for all Sentinels, since at first only one knows of a failover.
-    HearsAll,
-    /// The first connection waits longer while its server lacks a majority, since no earlier votes protect it.
-    FirstWaitsLonger,
-}
-
-impl Rule {
-    #[cfg(not(test))]
-    fn applies(self) -> bool {
-        true
-    }
-}
 
 /// The votes, and the connections that must follow them. `C` is a handle by which the caller closes a connection.
 #[derive(Debug)]
 pub(in crate::redis) struct PrimaryChoice<C> {
     votes: Votes,
+    /// For each Sentinel.
+    track_records: Vec<TrackRecord>,
     connections: Vec<OpenConnection<C>>,
 }
 
@@ -71,7 +43,8 @@ struct OpenConnection<C> {
 
 impl<C> PrimaryChoice<C> {
     pub(in crate::redis) fn new(votes: Votes) -> Self {
-        Self { votes, connections: Vec::new() }
+        let track_records = vec![TrackRecord::default(); votes.sentinel_count()];
+        Self { votes, track_records, connections: Vec::new() }
     }
 
     pub(in crate::redis) fn votes(&self) -> &Votes {
@@ -81,9 +54,10 @@ impl<C> PrimaryChoice<C> {
     /// Records how a poll of the Sentinel with this number has ended.
     pub(in crate::redis) fn record(&mut self, sentinel: usize, result: PollResult, now: Instant) {
         // A server that has failed may just have been promoted. A repeated vote is no such sign.
-        if let PollResult::Named { vote, .. } = &result
+        if let PollResult::Named { vote, is_same_connection } = &result
             && self.votes.of(sentinel) != Some(vote)
         {
+            self.track_records[sentinel].note_vote(self.votes.of(sentinel), vote, *is_same_connection);
             self.forget_failure(&vote.server);
         }
         self.votes.record(sentinel, result, now);
@@ -102,6 +76,7 @@ impl<C> PrimaryChoice<C> {
 
     /// Records that this server has accepted a connection as a primary.
     pub(in crate::redis) fn note_working(&mut self, server: &Address) {
+        self.track_records_of(server).for_each(TrackRecord::note_success);
         if Rule::FallbackEnds.applies() {
             self.forget_failure(server);
         }

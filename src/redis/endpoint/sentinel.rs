@@ -8,7 +8,7 @@ use std::{io, mem};
 use super::poller::Pollers;
 use super::primary::PrimaryChoice;
 use super::primary::search::{PrimarySearch, SearchStep};
-use super::primary::votes::{PollResult, PrimaryCandidate, VOTE_LASTS, Votes};
+use super::primary::votes::{PollResult, PrimaryCandidate, VOTE_LASTS, Vote, Votes};
 use super::server::{Address, Server};
 use crate::base::{Instant, PerProcess, locked, log};
 use crate::redis::deadline::{Deadline, Waker};
@@ -113,6 +113,16 @@ impl Sentinels {
     /// Notes that a regular poll has begun, or with `None` that it has ended.
     pub(in crate::redis) fn set_running_since(&self, number: usize, since: Option<Instant>) {
         self.answers().polls[number].running_since = since;
+    }
+
+    /// Whether this Sentinel's next poll should also ask over a new connection.
+    pub(in crate::redis) fn claim_second_opinion(&self, number: usize) -> bool {
+        self.answers().choice.claim_second_opinion(number)
+    }
+
+    /// Whether that `second` answer replaces the later one over the `kept` connection.
+    pub(in crate::redis) fn prefers(&self, number: usize, second: &Vote, kept: &Vote) -> bool {
+        self.answers().choice.prefers(number, second, kept)
     }
 
     /// Records the result of a poll, and closes the connections to a server that it replaces.

@@ -14,6 +14,7 @@ mod removed_nodes;
 mod rotation;
 mod script_calls;
 mod scripts;
+mod sentinel_service;
 mod sentinels;
 mod stale_sentinels;
 mod switchover;

@@ -12,7 +12,7 @@ use servers::rounds;
 
 use self::world::Health::{Dead, Stalled, Up};
 use self::world::{ModelSentinel, Named, SERVERS, TICK, Verdict, World, is_outvoted, rank};
-use super::Rule;
+use super::rule::Rule;
 
 /// How long clients may take to agree, in milliseconds.
 const SETTLES_IN: u64 = 8000;
@@ -25,7 +25,7 @@ const ALIAS: usize = 3;
 
 type Story = fn(&mut StdRng) -> Verdict;
 
-const SET_UPS: [(&str, Story); 19] = [
+const SET_UPS: [(&str, Story); 25] = [
     ("an outage beside a stale Sentinel", outage_beside_a_stale_sentinel),
     ("good Sentinels that restart", good_sentinels_restart),
     ("distant good Sentinels", distant_good_sentinels),
@@ -45,6 +45,12 @@ const SET_UPS: [(&str, Story); 19] = [
     ("only an alias is reachable", only_an_alias_is_reachable),
     ("an alias leads the clients elsewhere", an_alias_leads_elsewhere),
     ("an open connection turns out to be to an alias", an_alias_is_heard_first),
+    ("one address, and a Sentinel with a dead placeholder", a_poll_lands_on_a_placeholder),
+    ("one address, and a Sentinel that misses a failover", the_polled_sentinel_misses_a_failover),
+    ("one address, and a Sentinel that learns only the epoch", the_polled_sentinel_learns_only_the_epoch),
+    ("one address, and an outage beside a stale Sentinel", outage_behind_one_address),
+    ("one address, and a promoted server that fails", failed_promotion_behind_one_address),
+    ("one address, and a long outage", an_outage_costs_few_connections),
 ];
 
 thread_local! {
@@ -71,7 +77,7 @@ fn each_set_up_gets_its_server() {
 
 #[test]
 fn the_model_fails_without_any_one_rule() {
-    let cases: [(&[Rule], Story); 11] = [
+    let cases: [(&[Rule], Story); 14] = [
         (&[Rule::OutvotedIsBarred], random_faults),
         (&[Rule::AliasIsNotOutvoted], only_an_alias_is_reachable),
         (&[Rule::AliasIsConfirmed], an_alias_leads_elsewhere),
@@ -83,6 +89,9 @@ fn the_model_fails_without_any_one_rule() {
         (&[Rule::VoteFollowsMajority], most_are_rebuilt_and_one_is_gone),
         (&[Rule::HearsAll], one_knows_of_a_failover),
         (&[Rule::FirstWaitsLonger], distant_good_sentinels),
+        (&[Rule::AsksAgain], a_poll_lands_on_a_placeholder),
+        (&[Rule::NewerVoteStays], outage_behind_one_address),
+        (&[Rule::ProvenVoteStays], outage_behind_one_address),
     ];
     for (rules, story) in cases {
         SWITCHED_OFF.set(rules);
@@ -398,6 +407,87 @@ fn an_alias_is_heard_first(rng: &mut StdRng) -> Verdict {
     }
     world.site.servers[REAL] = Up;
     settles_on(REAL, &mut world)
+}
+
+fn a_poll_lands_on_a_placeholder(rng: &mut StdRng) -> Verdict {
+    let good = (REAL, rng.random_range(0..=1));
+    let mut world = behind_one_address(&[good; 3], rng);
+    world.site.servers[STALE] = if rng.random() { Stalled } else { Dead };
+    settles_on(REAL, &mut world)?;
+    world.site.sentinels[0].restart((STALE, 0));
+    world.run(4000)?;
+    // The address may still lead to that Sentinel too.
+    world.site.url[0] = Vec::from_iter(rng.random_range(0..=1)..3);
+    all_use_within(SETTLES_IN, REAL, &mut world)
+}
+
+fn the_polled_sentinel_misses_a_failover(rng: &mut StdRng) -> Verdict {
+    left_behind_with((REAL, 1), rng)
+}
+
+/// That happens if it cannot resolve the name of the new primary.
+fn the_polled_sentinel_learns_only_the_epoch(rng: &mut StdRng) -> Verdict {
+    left_behind_with((REAL, 2), rng)
+}
+
+/// After a failover, the Sentinel that the polls have reached has this vote.
+fn left_behind_with(vote: Named, rng: &mut StdRng) -> Verdict {
+    let mut world = behind_one_address(&[(REAL, 1); 3], rng);
+    each(&mut world, |sentinel| sentinel.hides_epoch = false);
+    settles_on(REAL, &mut world)?;
+    world.site.url[0] = vec![0, 1, 2];
+    world.site.servers[REAL] = if rng.random() { Stalled } else { Dead };
+    each(&mut world, |sentinel| sentinel.names = (PROMOTED, 2));
+    world.site.sentinels[0].names = vote;
+    all_use_within(SETTLES_IN, PROMOTED, &mut world)
+}
+
+fn outage_behind_one_address(rng: &mut StdRng) -> Verdict {
+    let good = (REAL, rng.random_range(0..=1));
+    let mut world = behind_one_address(&[good, good, (STALE, 0)], rng);
+    settles_on(REAL, &mut world)?;
+    world.site.url[0] = vec![0, 1, 2];
+    world.site.servers[REAL] = if rng.random() { Stalled } else { Dead };
+    world.run(2 * SETTLES_IN)?;
+    world.site.servers[REAL] = Up;
+    all_use_within(SETTLES_IN, REAL, &mut world)?;
+    never_used(STALE, &world)
+}
+
+fn failed_promotion_behind_one_address(rng: &mut StdRng) -> Verdict {
+    let mut world = behind_one_address(&[(REAL, 1), (STALE, 0)], rng);
+    settles_on(REAL, &mut world)?;
+    world.site.url[0] = vec![0, 1];
+    world.site.sentinels[0].names = (PROMOTED, 2);
+    world.site.servers[PROMOTED] = if rng.random() { Stalled } else { Dead };
+    world.run(2 * SETTLES_IN)?;
+    never_used(STALE, &world)
+}
+
+fn an_outage_costs_few_connections(rng: &mut StdRng) -> Verdict {
+    let mut world = behind_one_address(&[(REAL, 1)], rng);
+    settles_on(REAL, &mut world)?;
+    world.site.servers[REAL] = Dead;
+    world.run(SETTLES_IN)?;
+    world.site.servers[REAL] = Up;
+    all_use_within(SETTLES_IN, REAL, &mut world)?;
+
+    // The first one, and as the guide states it, one for each 2 s of the outage.
+    let connections = world.clients[0].connections_to_sentinels() as u64;
+    match connections <= 1 + SETTLES_IN / 2000 {
+        true => Ok(()),
+        false => Err(format!("a client has opened {connections} connections to the Sentinel")),
+    }
+}
+
+/// Sentinels with these votes, which may hide their epochs. The URL has one address, which leads to the first for now.
+fn behind_one_address(votes: &[Named], rng: &mut StdRng) -> World {
+    let sentinels = votes.iter().map(|names| ModelSentinel::new(*names, rng.random_range(0..=2) * TICK));
+    let mut world = World::new(sentinels.collect());
+    let hides_epochs = rng.random();
+    each(&mut world, |sentinel| sentinel.hides_epoch = hides_epochs);
+    world.site.url = vec![vec![0]];
+    world
 }
 
 /// Sentinels with these votes, which begin at a random position in the URL.

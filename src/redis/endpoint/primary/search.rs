@@ -3,7 +3,8 @@
 use std::mem;
 use std::time::Duration;
 
-use super::{OpenConnection, PrimaryChoice, Rule};
+use super::rule::Rule;
+use super::{OpenConnection, PrimaryChoice};
 use crate::base::Instant;
 use crate::redis::endpoint::server::Address;
 
@@ -123,6 +124,9 @@ impl<C> PrimarySearch<C> {
         let may_wait = has_time && !awaited.is_empty();
         match &self.stage {
             SearchStage::Asking => {
+                if let Some(server) = self.failed.last() {
+                    choice.track_records_of(server).for_each(|record| record.note_failure(now));
+                }
                 self.asked_at = now;
                 self.stage = SearchStage::FirstVote;
                 SearchStep::Ask

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::Rule;
+use super::rule::Rule;
 use crate::base::Instant;
 use crate::redis::endpoint::server::Address;
 
@@ -81,6 +81,13 @@ struct VoteMove {
     at: Instant,
     /// False if the Sentinel may have restarted with old state, or an operator has reset its epoch.
     is_failover: bool,
+}
+
+impl Vote {
+    /// Whether a Sentinel announces a failover by this vote, after it has cast the `old` one.
+    pub(super) fn is_failover_from(&self, old: &Self, is_same_connection: bool) -> bool {
+        is_same_connection && old.server != self.server && old.epoch <= self.epoch
+    }
 }
 
 impl PrimaryCandidate {
@@ -288,9 +295,13 @@ impl Voter {
             && old.server != vote.server
             && was_its_own
         {
-            let is_failover = is_same_connection && old.epoch <= vote.epoch;
+            let is_failover = vote.is_failover_from(&old, is_same_connection);
             self.last_move = Some(VoteMove { from: old.server, to: vote, at: now, is_failover });
         }
+    }
+
+    fn lapses_at(&self) -> Option<Instant> {
+        self.voted_at.map(|at| at + VOTE_LASTS)
     }
 
     /// A refusal is an answer. A timeout is not, since the caller may have time for another poll.

@@ -55,6 +55,8 @@ pub(super) struct Site {
     /// The same for the clients.
     pub(super) clients_find: [usize; SERVERS],
     pub(super) sentinels: Vec<ModelSentinel>,
+    /// For each address in the URL, the Sentinels to which new connections go in turn. Usually it is the one with the same number.
+    pub(super) url: Vec<Vec<usize>>,
 }
 
 pub(super) struct World {
@@ -64,7 +66,7 @@ pub(super) struct World {
 
 /// A process with two connections, which it opens again whenever they close.
 pub(super) struct ModelClient {
-    /// A bit for each Sentinel that it cannot reach.
+    /// A bit for each address in the URL that it cannot reach.
     pub(super) cut_off: u8,
     /// Each server that it has ever used.
     pub(super) has_used: [bool; SERVERS],
@@ -80,8 +82,10 @@ pub(super) struct ModelClient {
 struct ModelPoller {
     /// When the present or the next poll begins.
     begins_at: u64,
-    /// The Sentinel's number of restarts at the last poll, if that has succeeded.
-    connected_to: Option<u32>,
+    /// The Sentinel of the last poll and its number of restarts, if that poll has succeeded.
+    connected_to: Option<(usize, u32)>,
+    /// How many connections it has opened or tried to open.
+    connections: usize,
     /// The last answer and its time. The checks use this, and not what the rules have kept.
     heard: Option<(Named, u64)>,
     /// Whether another Sentinel has left that server since.
@@ -122,6 +126,15 @@ impl ModelSentinel {
     }
 }
 
+impl Site {
+    fn vote_of(&self, sentinel: usize) -> Vote {
+        let sentinel = &self.sentinels[sentinel];
+        let (server, epoch) = sentinel.answer();
+        let run_id = (!sentinel.hides_epoch).then(|| self.sentinels_find[server].to_string());
+        Vote { server: address(server), epoch, run_id }
+    }
+}
+
 impl World {
     pub(super) fn new(sentinels: Vec<ModelSentinel>) -> Self {
         let own = std::array::from_fn(|number| number);
@@ -131,19 +144,20 @@ impl World {
             servers: [Health::Up; SERVERS],
             sentinels_find: own,
             clients_find: own,
+            url: Vec::from_iter((0..sentinels.len()).map(|number| vec![number])),
             sentinels,
         };
         Self { site, clients: Vec::new() }
     }
 
     pub(super) fn start_client(&mut self, cut_off: u8) {
-        let Site { now, ref sentinels, .. } = self.site;
+        let Site { now, ref url, .. } = self.site;
         self.clients.push(ModelClient {
             cut_off,
             has_used: [false; SERVERS],
-            choice: PrimaryChoice::new(Votes::new(sentinels.len())),
+            choice: PrimaryChoice::new(Votes::new(url.len())),
             links: [Link::Closed, Link::Closed],
-            pollers: vec![ModelPoller { begins_at: now + TICK, ..ModelPoller::default() }; sentinels.len()],
+            pollers: vec![ModelPoller { begins_at: now + TICK, ..ModelPoller::default() }; url.len()],
             probe_at: u64::MAX,
         });
     }
@@ -180,6 +194,10 @@ impl ModelClient {
         self.cut_off & (1 << sentinel) == 0
     }
 
+    pub(super) fn connections_to_sentinels(&self) -> usize {
+        self.pollers.iter().map(|poller| poller.connections).sum()
+    }
+
     pub(super) fn close(&mut self, link: usize) {
         self.links[link] = Link::Closed;
         self.evict();
@@ -198,29 +216,40 @@ impl ModelClient {
     }
 
     fn poll(&mut self, number: usize, site: &Site) {
-        let sentinel = &site.sentinels[number];
-        let health = if self.reaches(number) { sentinel.health } else { Health::Stalled };
-        let takes = if health == Health::Stalled { LIMIT } else { sentinel.round_trip };
+        let poller = &self.pollers[number];
+        let still_works = |(sentinel, restarts): &(usize, u32)| {
+            site.sentinels[*sentinel].health == Health::Up && site.sentinels[*sentinel].restarts == *restarts
+        };
+        let kept = poller.connected_to.filter(still_works).map(|(sentinel, _)| sentinel);
+        let next = site.url[number][poller.connections % site.url[number].len()];
+        let mut polled = kept.unwrap_or(next);
+        let health = if self.reaches(number) { site.sentinels[polled].health } else { Health::Stalled };
+        let takes = if health == Health::Stalled { LIMIT } else { site.sentinels[polled].round_trip };
         if site.now < self.pollers[number].begins_at + takes {
             return;
         }
 
+        if kept.is_none() {
+            self.pollers[number].connections += 1;
+        } else if self.choice.claim_second_opinion(number) {
+            self.pollers[number].connections += 1;
+            let answers = site.sentinels[next].health == Health::Up;
+            if answers && self.choice.prefers(number, &site.vote_of(next), &site.vote_of(polled)) {
+                polled = next;
+            }
+        }
+
+        let sentinel = &site.sentinels[polled];
         let result = match health {
             Health::Up => {
-                let (server, epoch) = sentinel.answer();
-                let is_same_connection = self.pollers[number].connected_to == Some(sentinel.restarts);
-                self.hear(number, (server, epoch), site.now);
-                let run_id = (!sentinel.hides_epoch).then(|| site.sentinels_find[server].to_string());
-                PollResult::Named {
-                    vote: Vote { server: address(server), epoch, run_id },
-                    is_same_connection,
-                }
+                self.hear(number, sentinel.answer(), site.now);
+                PollResult::Named { vote: site.vote_of(polled), is_same_connection: kept == Some(polled) }
             }
             Health::Stalled => PollResult::TimedOut,
             Health::Dead => PollResult::Refused,
         };
         let poller = &mut self.pollers[number];
-        poller.connected_to = (health == Health::Up).then_some(sentinel.restarts);
+        poller.connected_to = (health == Health::Up).then_some((polled, sentinel.restarts));
         poller.begins_at = site.now + if health == Health::Up { POLL_PAUSE } else { BACKOFF };
         self.choice.record(number, result, Instant::from_millis(site.now));
         self.evict();
