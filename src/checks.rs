@@ -172,16 +172,18 @@ impl RedisStore {
             Some(finding) => findings.push(finding),
             None => findings.extend(judge_for(self, &mut probe, &group, &info, &deadline)),
         }
-        findings
-            .extend(self.endpoint().sentinel_warnings().iter().map(|text| Finding::good("sentinels", text)));
         adjust(&info, &mut findings);
 
-        // These come last, because a silent seed uses up time. A cluster's replica redirects writes whatever its settings.
-        findings.extend(if self.is_cluster() {
+        // These come last, because a silent seed or Sentinel uses up time. A cluster's replica redirects writes whatever its
+        // settings.
+        let last_warning = if self.is_cluster() {
             seeds::warning(&probe.nodes_by_seed(&deadline))
         } else {
             read_only_warning(&mut probe, &group, &info, &deadline)
-        });
+        };
+        let of_sentinels = self.endpoint().sentinel_warnings(&deadline);
+        findings.extend(of_sentinels.iter().map(|text| Finding::good("sentinels", text)));
+        findings.extend(last_warning);
         Ok(findings)
     }
 

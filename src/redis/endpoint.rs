@@ -21,6 +21,7 @@ use self::url::{SENTINEL_PORT, Url, invalid};
 use super::call::digests::ScriptDigests;
 use super::connect::login::Login;
 use super::connect::lookup::Resolver;
+use super::deadline::Deadline;
 #[cfg(feature = "tls")]
 use super::wire::tls::{TlsSettings, Verification};
 #[cfg(feature = "tls")]
@@ -239,10 +240,10 @@ impl Endpoint {
         }
     }
 
-    /// A message for each Sentinel that failed or was silent when it was last asked, and one if they disagree.
-    pub(crate) fn sentinel_warnings(&self) -> Vec<String> {
+    /// What is wrong with the Sentinels. Distant ones get until the deadline to answer, so the caller must keep its connection.
+    pub(crate) fn sentinel_warnings(&self, deadline: &Deadline) -> Vec<String> {
         match &self.topology {
-            Topology::Sentinel(sentinels) => sentinels.warnings(),
+            Topology::Sentinel(sentinels) => sentinels.warnings(deadline),
             Topology::Server | Topology::Cluster(_) => Vec::new(),
         }
     }

@@ -20,6 +20,10 @@ const WARN_AFTER: Duration = Duration::from_secs(10);
 
 const DISAGREEMENT_ADVICE: &str = "unless a failover is under way or these are addresses of one server, point the outdated Sentinel and its server at the real primary, or shut both down and update the URL";
 
+/// For when only absent Sentinels name the best server. Those that answer may have the only server that is left.
+const ABSENCE_ADVICE: &str =
+    "restore the Sentinels that do not answer, since only they can show which server is the primary now";
+
 const ALIAS_ADVICE: &str = "let them all monitor one address that every client can reach";
 
 /// The Sentinels that watch one primary. All connections of one endpoint share them.
@@ -302,8 +306,14 @@ impl Sentinels {
 
 /// For people.
 impl Sentinels {
-    /// A message for each Sentinel that failed or was silent when it was last asked, and one if they disagree.
-    pub(in crate::redis) fn warnings(&self) -> Vec<String> {
+    /// A message for each absent Sentinel, one if that is most of them, and one if they disagree.
+    ///
+    /// It first waits for late polls, until the deadline at most.
+    pub(in crate::redis) fn warnings(&self, deadline: &Deadline) -> Vec<String> {
+        if let Err(error) = self.await_late_polls(deadline) {
+            log::debug!("not all polls of the Sentinels have ended: {error}");
+        }
+
         let answers = self.answers();
         let absent = (0..self.servers.len()).filter(|number| answers.choice.votes().is_absent(*number));
         let describe =
@@ -313,8 +323,20 @@ impl Sentinels {
 
         if self.disagree() {
             warnings.push(self.disagreement());
+        } else if warnings.len() > self.servers.len() / 2 {
+            // A new process cannot know what the absent ones have told the others.
+            let best = self.answers().choice.votes().candidates().into_iter().next();
+            warnings.extend(best.map(|best| unconfirmed(&best.server)));
         }
         warnings
+    }
+
+    fn await_late_polls(&self, deadline: &Deadline) -> io::Result<()> {
+        let waiter = self.add_waiter(deadline)?;
+        while self.answers().choice.votes().is_any_late() {
+            deadline.wait_for(&waiter.waker)?;
+        }
+        Ok(())
     }
 
     fn disagree(&self) -> bool {
@@ -322,12 +344,18 @@ impl Sentinels {
     }
 
     fn disagreement(&self) -> String {
-        let is_one_server = is_one_server(&self.answers().choice.votes().candidates());
-        format!(
-            "{}; {}",
-            self.describe_votes(),
-            if is_one_server { ALIAS_ADVICE } else { DISAGREEMENT_ADVICE }
-        )
+        let votes = self.answers().choice.votes().clone();
+        let candidates = votes.candidates();
+        let is_absent =
+            |best: &PrimaryCandidate| best.sentinels.iter().all(|number| votes.is_absent(*number));
+        let advice = if is_one_server(&candidates) {
+            ALIAS_ADVICE
+        } else if candidates.first().is_some_and(is_absent) {
+            ABSENCE_ADVICE
+        } else {
+            DISAGREEMENT_ADVICE
+        };
+        format!("{}; {advice}", self.describe_votes())
     }
 
     fn describe_votes(&self) -> String {
@@ -350,6 +378,13 @@ impl Sentinels {
         }
         if candidates.iter().flat_map(|it| &it.sentinels).any(|number| votes.is_absent(*number)) {
             text += &format!("; not all of these answer now, but a vote counts for {VOTE_LASTS:?}");
+        }
+        if let Some((server, until)) = votes.outvoted_by_absent() {
+            let seconds = until.time_left().as_secs() + 1;
+            text += &format!(
+                "; unless the silent ones return, {server} stays outvoted for another {seconds}s, or until this \
+                 process restarts"
+            );
         }
         format!("the Sentinels disagree about the primary {:?}: {text}", self.primary)
     }
@@ -388,6 +423,13 @@ fn is_one_server(candidates: &[PrimaryCandidate]) -> bool {
 
 fn is_refusal(error: &CallError) -> bool {
     error.class() == ErrorClass::Permanent || error.code().is_some()
+}
+
+fn unconfirmed(server: &Address) -> String {
+    format!(
+        "most Sentinels do not answer, so {server} may be an old primary; if they last named another server, running \
+         processes can refuse this one for {VOTE_LASTS:?} after that answer, or until they are restarted"
+    )
 }
 
 fn absence(sentinel: &Address, error: Option<&CallError>) -> String {

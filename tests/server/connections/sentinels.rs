@@ -64,6 +64,19 @@ fn check_names_each_absent_sentinel_and_keeps_its_exit_status() {
 }
 
 #[test]
+fn check_waits_for_a_distant_sentinel_that_asks_for_a_password() {
+    let primary = Server::with(&["--requirepass", "hunter2"]);
+    let lines = format!("requirepass hunter2\nsentinel monitor {MASTER} 127.0.0.1 {} 2\n", primary.port());
+    let sentinel = Server::configured(&lines, &["--sentinel"]);
+    let sentinels = [(); 3].map(|()| Proxy::to(&sentinel));
+    // A first poll takes three round trips of 200 ms. The proxy does not delay the one that connects.
+    sentinels[2].delay(150 * MS);
+    let url = url_through(&sentinels).replace("//", "//:hunter2@");
+    let findings = RedisStore::open(&url).expect("a good URL").check("g").expect("the server answers");
+    assert!(findings.iter().all(|finding| finding.subject != "sentinels"), "{findings:#?}");
+}
+
+#[test]
 #[ignore = "slow"]
 fn the_log_names_a_sentinel_that_stays_away_but_not_one_that_restarts() {
     in_own_process(|| {

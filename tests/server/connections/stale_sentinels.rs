@@ -1,7 +1,7 @@
 //! Sentinels that disagree: after a failover, the old primary has returned with a Sentinel that still names it.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use harness::command_line::taskrunner;
 use harness::electors::{MS, leads, side_by_side};
@@ -9,7 +9,7 @@ use harness::replicas::{ARGS, ok, wait_for_replicas};
 use harness::sentinels::{MASTER, url_through};
 use harness::warnings::warnings;
 use harness::{CAP, Proxy, Reply, Server, eventually, in_own_process, run, wait_until};
-use taskrunner::election::{Elector, Strict};
+use taskrunner::election::{Elector, RedisStore, Strict};
 use taskrunner::runner::{Client, Error};
 
 /// Two primaries. The first Sentinel names the stale one in epoch 0, and the others name the real one in epoch 1.
@@ -210,6 +210,59 @@ fn a_client_follows_sentinels_that_are_all_rebuilt_at_epoch_0() {
     wait_until(|| split.real.admin().our_clients().is_empty());
     client.dispatch("note", &1).expect("it is dispatched");
     assert_eq!(tasks_on(&split.stale), 1);
+}
+
+/// The real primary dies with both good Sentinels, so only the old server and its Sentinel are left.
+fn leave_the_old_server_alone(split: &mut Split) {
+    split.proxies[1..].iter().for_each(take_down);
+    split.real.kill();
+}
+
+#[test]
+fn the_error_says_when_the_wait_for_a_lone_old_server_ends_and_that_a_restart_ends_it() {
+    let began = Instant::now();
+    let mut split = Split::with_good_sentinels(2);
+    let client = split.client();
+    client.dispatch("note", &0).expect("it is dispatched");
+    leave_the_old_server_alone(&mut split);
+
+    let wait = format!("{} stays outvoted for another ", split.stale.address());
+    let rest = eventually(CAP, || {
+        let error = client.dispatch("note", &1).expect_err("the old server is outvoted").to_string();
+        error.split_once(&wait).map(|(_, rest)| rest.to_owned()).ok_or(error)
+    });
+    let (seconds, _) = rest.split_once("s, or until this process restarts").expect(&rest);
+    // A vote lasts for 180 s, and these were cast since the test began.
+    let possible = 179 - began.elapsed().as_secs()..=180;
+    assert!(possible.contains(&seconds.parse().expect("a number")), "{rest}");
+    split.stale_server_is_unused();
+    split.client().dispatch("note", &2).expect("a new process has no earlier votes");
+}
+
+#[test]
+fn check_says_that_running_processes_may_wait_if_most_sentinels_are_gone() {
+    let mut split = Split::with_good_sentinels(2);
+    leave_the_old_server_alone(&mut split);
+    let store = RedisStore::open(&split.url()).expect("a good URL");
+    let findings = store.check("g").expect("a new process uses the old server");
+    let warning = findings.iter().find(|finding| finding.text.contains("running processes"));
+    let warning = warning.unwrap_or_else(|| panic!("{findings:#?}"));
+    assert!(warning.text.contains(&split.stale.address().to_string()), "{warning}");
+    assert_eq!((warning.subject, &warning.advice), ("sentinels", &None));
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_log_does_not_advise_shutting_down_the_only_live_sentinel() {
+    in_own_process(|| {
+        let (log, mut split) = (warnings(), Split::with_good_sentinels(2));
+        let client = split.client();
+        client.dispatch("note", &0).expect("it is dispatched");
+        leave_the_old_server_alone(&mut split);
+
+        let warning = eventually(CAP, || log.with("the Sentinels disagree").pop().ok_or("no warning"));
+        assert!(!warning.contains("shut") && warning.contains("restore"), "{warning}");
+    });
 }
 
 /// Sentinels with two addresses of one primary. Two of them name an address that is down, and one names the alias.

@@ -139,7 +139,7 @@ impl Votes {
 
     fn drop_lapsed(&mut self, now: Instant) {
         for voter in &mut self.voters {
-            let is_old = voter.voted_at.is_some_and(|at| at + VOTE_LASTS <= now);
+            let is_old = voter.lapses_at().is_some_and(|at| at <= now);
             if (is_old && Rule::VoteLapses.applies()) || (voter.has_failed && !Rule::VoteStands.applies()) {
                 voter.vote = None;
             }
@@ -228,6 +228,29 @@ impl Votes {
         eligible.into_iter().filter(|other| Some(other.rank()) > rank).map(|other| other.server).collect()
     }
 
+    /// A server that is outvoted only because of absent Sentinels, and when enough of their votes will have lapsed.
+    pub(in crate::redis) fn outvoted_by_absent(&self) -> Option<(Address, Instant)> {
+        let is_eligible =
+            |votes: &Self, server: &Address| votes.eligible().iter().any(|it| it.server == *server);
+        let mut candidates = self.without_absent(Instant::NEVER).eligible().into_iter().map(|it| it.server);
+        let server = candidates.find(|server| !is_eligible(self, server))?;
+
+        let lapses = self.voters.iter().filter_map(Voter::lapses_at);
+        let until = lapses.filter(|at| is_eligible(&self.without_absent(*at), &server)).min()?;
+        Some((server, until))
+    }
+
+    /// The votes that are left at that time, if the absent Sentinels stay away.
+    fn without_absent(&self, at: Instant) -> Self {
+        let mut left = self.clone();
+        for (number, voter) in left.voters.iter_mut().enumerate() {
+            if self.is_absent(number) && voter.lapses_at() <= Some(at) {
+                voter.vote = None;
+            }
+        }
+        left
+    }
+
     /// Whether a Sentinel that answers names another server than the best. One that died with the old primary does not count.
     pub(in crate::redis) fn disagree(&self) -> bool {
         let mut dissenters = self.candidates().into_iter().skip(1).flat_map(|it| it.sentinels);
@@ -252,6 +275,11 @@ impl Votes {
     /// Whether this Sentinel failed or was silent when it was last asked.
     pub(in crate::redis) fn is_absent(&self, sentinel: usize) -> bool {
         self.voters[sentinel].has_failed || self.voters[sentinel].silent_at.is_some()
+    }
+
+    /// Whether a connection has stopped waiting for a poll that has not ended yet. That Sentinel may just be distant.
+    pub(in crate::redis) fn is_any_late(&self) -> bool {
+        self.voters.iter().any(|voter| voter.silent_at.is_some() && !voter.has_failed)
     }
 
     /// Whether any Sentinel named a server when it was last asked.
@@ -338,6 +366,30 @@ mod tests {
             voters.resize(all, Voter { silent_at: silent_for.map(|_| silent_at), ..Voter::default() });
             let skipped = Votes { voters, has_chosen: true }.awaited(now).is_empty();
             assert_eq!(skipped, is_skipped, "{answered} of {all} answered, silent for {silent_for:?}");
+        }
+    }
+
+    #[test]
+    fn a_server_that_absent_sentinels_outvote_is_eligible_at_the_predicted_time() {
+        let second = |number: usize| Instant::from_millis(1000 * number as u64);
+        let server = |port| Address::Tcp { host: "redis".to_owned(), port };
+        let named = |port| PollResult::Named {
+            vote: Vote { server: server(port), epoch: port.into(), run_id: None },
+            is_same_connection: false,
+        };
+        // Sentinel N votes in second N, and only the last one names the old server. A tie needs no further lapse.
+        for (all, absent, last_to_lapse) in
+            [(3, 0..2, Some(0)), (5, 0..4, Some(2)), (3, 1..2, Some(1)), (2, 0..1, None), (4, 0..1, None)]
+        {
+            let mut votes = Votes::new(all);
+            for number in 0..all {
+                votes.record(number, named(if number == all - 1 { 1 } else { 2 }), second(number));
+            }
+            for number in absent.clone() {
+                votes.record(number, PollResult::Refused, second(all));
+            }
+            let expected = last_to_lapse.map(|number| (server(1), second(number) + VOTE_LASTS));
+            assert_eq!(votes.outvoted_by_absent(), expected, "{absent:?} of {all} are absent");
         }
     }
 
