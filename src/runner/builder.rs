@@ -715,14 +715,14 @@ impl Builder {
         self
     }
 
-    /// How many tasks one fetch asks a queue for at most. For a group of tasks with a final one, see
+    /// How many tasks one fetch asks for at most. For a group of tasks with a final one, see
     /// [`Client::batch`](super::Client::batch) instead.
     ///
     /// It never asks for more than idle workers can begin, plus those that the workers will finish within 20 ms and two
     /// round trips at their present speed. A fetched task that has not started after half a second is handed back to the group.
     ///
-    /// Whatever this is, a reply has at most 100 tasks, or 1 MiB plus 20 tasks. A fetch of more than 100 takes a script
-    /// that counts the bytes, and about three times as much of the server's time for each task.
+    /// Whatever this is, a reply has at most 100 tasks, or 1 MiB plus 20 tasks. A fetch of more than 100, or from
+    /// several queues, takes a script that counts the bytes, and about three times as much of the server's time for each task.
     ///
     /// After large tasks, a fetch asks for fewer. A task that was handed back runs before newer ones, on the next free
     /// worker of any instance. `XPENDING` lists both prefetched and handed-back tasks.

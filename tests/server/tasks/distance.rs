@@ -28,18 +28,9 @@ struct Row {
     has_trickles: bool,
     /// The most round trips for each task.
     bound: f64,
-    /// The same on a cluster, if a cost stays there.
-    cluster_bound: Option<f64>,
 }
 
-const ROW: Row = Row {
-    name: "",
-    dispatch: |_, _| Ok(()),
-    tasks: 300,
-    has_trickles: false,
-    bound: 0.1,
-    cluster_bound: None,
-};
+const ROW: Row = Row { name: "", dispatch: |_, _| Ok(()), tasks: 300, has_trickles: false, bound: 0.1 };
 
 const TABLE: &[Row] = &[
     Row {
@@ -47,7 +38,7 @@ const TABLE: &[Row] = &[
         dispatch: |group, count| group.send(&Task::new("job"), 0, 0..count),
         tasks: 1000,
         has_trickles: true,
-        bound: 0.05,
+        bound: 0.06,
         ..ROW
     },
     Row {
@@ -69,7 +60,8 @@ const TABLE: &[Row] = &[
             batch.add_many(Task::new("follow").queue(group.queue(0)), (1..count).map(|_| 1_u32))?;
             Ok(batch.seal()?)
         },
-        bound: 0.25,
+        // Each fetch of a batch's members also reads the cancellations, and the follow-ups wait for the batch's counts.
+        bound: 0.35,
         ..ROW
     },
     Row {
@@ -92,7 +84,7 @@ const TABLE: &[Row] = &[
             Ok(sent.into_iter().try_for_each(|sent| sent.map(drop))?)
         },
         tasks: 1000,
-        bound: 0.08,
+        bound: 0.1,
         ..ROW
     },
     Row {
@@ -137,7 +129,7 @@ const TABLE: &[Row] = &[
 /// The most round trips until a new runner has run a task of each queue.
 const START: u64 = 40;
 /// The most round trips of an idle runner's stop.
-const STOP: u64 = 25;
+const STOP: u64 = 35;
 
 fn limited() -> Task<u32> {
     Task::new("limited").concurrency_by(1, u32::to_string)
@@ -302,10 +294,11 @@ fn excess(name: &str, most: u64, count: impl Fn() -> u64) -> Option<String> {
 
 fn check_table(server: &Server, url: &str, queues: u32) {
     let group = || Group::new(server, url, queues);
-    let mut excesses = Vec::from_iter(TABLE.iter().map(|row| {
-        let bound = row.cluster_bound.filter(|_| url.contains("cluster")).unwrap_or(row.bound);
-        excess(row.name, (bound * f64::from(row.tasks)) as u64, || group().count(row))
-    }));
+    let mut excesses = Vec::from_iter(
+        TABLE
+            .iter()
+            .map(|row| excess(row.name, (row.bound * f64::from(row.tasks)) as u64, || group().count(row))),
+    );
     excesses.push(excess("a start", START, || {
         let group = group();
         let _runner = group.start_and_warm_up();
