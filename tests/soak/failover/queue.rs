@@ -15,8 +15,6 @@ use super::*;
 
 const KEYS: u64 = 8;
 const MEMBERS: u64 = 40;
-/// How many batches may be unfinished at once. A slow machine would otherwise build up a backlog of minutes.
-const OPEN_BATCHES: usize = 20;
 /// How long an ordered key may stand still.
 const BOUND: Duration = Duration::from_secs(3);
 
@@ -112,7 +110,7 @@ fn planned_sentinel_failovers_mix_up_no_task_and_hold_up_no_key() {
             thread::sleep(Duration::from_millis(pause));
         }
     };
-    let (mut stored, mut sealed, answers) = (Vec::new(), Vec::<u64>::new(), Mutex::new(Vec::new()));
+    let (mut stored, mut sealed, answers) = (Vec::new(), Vec::new(), Mutex::new(Vec::new()));
     let failovers = rounds(30, 1);
     thread::scope(|scope| {
         // As in Go, with `XADD *`. While there are two primaries, both get tasks, often with the same ids.
@@ -149,13 +147,7 @@ fn planned_sentinel_failovers_mix_up_no_task_and_hold_up_no_key() {
         });
         scope.spawn(|| {
             let client = connect(2);
-            repeat(100, &mut |now| {
-                let finished =
-                    HashSet::<u64>::from_iter(shared.runs().finals.iter().map(|(batch, _)| *batch));
-                if sealed.iter().filter(|batch| !finished.contains(*batch)).count() < OPEN_BATCHES {
-                    sealed.extend(add_batch(&client, now).map(|()| now));
-                }
-            });
+            repeat(100, &mut |now| sealed.extend(add_batch(&client, now).map(|()| now)));
         });
         let _ends = EndsProducers(&is_done);
         for round in 0..failovers {
