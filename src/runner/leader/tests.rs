@@ -4,6 +4,7 @@ mod cleanup;
 mod decisions;
 mod delayed;
 mod fencing;
+mod predictions;
 mod schedules;
 mod stored;
 mod timings;
