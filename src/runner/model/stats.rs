@@ -93,9 +93,13 @@ pub struct Stats {
     /// So it keeps growing when workers hang, are absent, or are busy with a more urgent queue. It is too high while an old
     /// backlog drains. If an instance is killed, the runs of its last second are missing from the average.
     ///
-    /// In a group with several queues, it follows a change of pace sooner than `average` does. If the last three rounds of
-    /// runs were all slower than `average`, or all ten times faster, the closest of them takes its place. A *round* is the runs
-    /// that went side by side, or ended within about 3 s.
+    /// In a group with several queues, the runs that have ended since the oldest waiting task arrived can overrule
+    /// `average`. There must be several, and more than half as many as the queue has busy workers. If their last rounds, up to
+    /// three, were all slower than `average`, or all ten times faster, the closest of them takes its place. A *round* is the
+    /// runs that went side by side, or ended within about 3 s.
+    ///
+    /// With one queue, `average` covers only the latest runs. So a few unusual ones mislead the prediction until tasks of
+    /// the backlog have ended.
     ///
     /// The workers of Go instances are estimated from the tasks that they hold, if tasks take at least 100 ms. If instances
     /// give a queue different weights or caps, those of the last instance to report count.
@@ -156,8 +160,8 @@ pub struct Measurement {
     /// The longest [predicted wait](Stats::predicted_wait) among the queues, or the time for all their waiting tasks on
     /// all workers if that is longer. Paused queues count too.
     ///
-    /// While only one queue is running tasks, it follows a slowdown at once. That takes at least two runs, whose average is
-    /// over twice that of any queue.
+    /// With several queues, it follows a slowdown sooner than `Stats` does: only the rounds since the last measurement have
+    /// to agree.
     pub predicted_wait: Duration,
 }
 

@@ -20,6 +20,7 @@ local KEPT_FOR = {running = 60000, task = MONTH, streaks = MONTH, expired = 3600
 local MAX_WEIGHT = 100
 -- Somewhat less than the time between an instance's reports, so that more instances make hardly more rounds.
 local MIN_ROUND_MS = 2500
+local KEPT_ROUNDS = 3
 
 -- Returns whether the task is new here.
 local function add_to_task(task)
@@ -56,7 +57,7 @@ local function add_to_rounds(rounds, runs, micros)
     latest.micros = latest.micros + micros
   else
     table.insert(rounds, 1, {at = now, runs = runs, micros = micros})
-    rounds[ROUNDS + 1] = nil
+    rounds[KEPT_ROUNDS + 1] = nil
   end
 end
 
