@@ -31,7 +31,6 @@ use self::execute::execute;
 use self::failure::settle_failure;
 use self::held_task::full_id;
 use self::settle::{settle_cancelled, settle_expired, settle_other_group, settle_success};
-use super::holding::pool::AbsentWorker;
 use super::instance::Instance;
 use super::instance::queue::QueueState;
 use crate::base::caught;
@@ -48,15 +47,6 @@ pub(crate) fn resize_pool(instance: &Arc<Instance>, workers: u32) -> Result<(), 
 /// That at most doubles the pool.
 pub(crate) fn substitute_workers(instance: &Arc<Instance>, overdue: usize) -> Result<(), Error> {
     instance.pool.substitute(overdue, || worker(instance))
-}
-
-/// Gives the calling worker's place to a new thread while it waits for its queue's server, if another queue can use that.
-fn leave_place(instance: &Arc<Instance>) -> Result<Option<AbsentWorker<'_>>, Error> {
-    // A silent queue starts no more tasks, so it holds up one pool of workers at most. If all queues are silent, a new thread
-    // would have nothing to do.
-    let other_queues = instance.queues.len() as u32 - 1;
-    let max_absent = instance.settings.max_workers().saturating_mul(other_queues);
-    instance.pool.leave_place(max_absent, worker(instance))
 }
 
 /// The body of a new worker thread.
@@ -106,19 +96,18 @@ fn process(instance: &Arc<Instance>, queue: &QueueState, batch: &Arc<EntryBatch>
 
     let message = parse_message(batch.entry(index));
     let task = look_up_task(instance, queue, fetched, &message);
-    let leave_place = || leave_place(instance);
 
     let runnable = match check_task(&task) {
         Verdict::Run(runnable) => runnable,
         Verdict::Cancelled => return settle_cancelled(task),
         Verdict::Expired => return settle_expired(task),
-        Verdict::Fail(failure) => return settle_failure(task, failure, &leave_place),
+        Verdict::Fail(failure) => return settle_failure(task, failure),
         // A check has already dealt with the entry, as by handing it back, or found that it is no longer ours.
         Verdict::Done => return,
     };
 
     match execute(&task, &runnable) {
         Ok(effects) => settle_success(task, effects),
-        Err(failure) => settle_failure(task, failure, &leave_place),
+        Err(failure) => settle_failure(task, failure),
     }
 }

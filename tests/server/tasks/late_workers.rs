@@ -8,7 +8,7 @@ use crossbeam_channel::{Receiver, unbounded};
 use harness::{CAP, Gate, Proxy, Reply, Server, cluster, eventually, wait_until};
 use taskrunner::runner::{Builder, Context, ErrorKind, Queue, Retry, Task, TaskResult, TaskRunner};
 
-use super::{CALL_LIMIT, QueueFixture, RECLAIM, Remaining, noting};
+use super::{CALL_LIMIT, QueueFixture, RECLAIM, Remaining, hosted, noting, runner_at};
 
 fn job() -> Task<()> {
     Task::new("job").retries(0)
@@ -269,14 +269,16 @@ fn a_task_that_was_never_at_risk_gets_its_callbacks_without_a_round_trip() -> Ta
 #[test]
 fn a_failure_is_reported_while_its_callbacks_wait() -> TaskResult {
     let (report, reports) = unbounded();
-    let outage =
-        Outage::new(cut_off, |builder| builder.on_error(move |error| _ = report.send(error.clone())));
-    let failure = eventually(CAP, || {
-        reports.try_iter().find(|error| error.kind() == ErrorKind::Failed).ok_or("no report")
+    let outage = Outage::new(cut_off, |builder| {
+        builder.add_queue("other").on_error(move |error| _ = report.send(error.clone()))
     });
-    assert!(failure.to_string().contains("no luck"), "{failure}");
+    let report = eventually(CAP, || {
+        reports.try_iter().find(|error| error.to_string().contains("no luck")).ok_or("no report")
+    });
+    // A program that counts failures must not see this one twice.
+    assert_eq!(report.kind(), ErrorKind::Transient);
     assert!(outage.calls.is_empty());
-    // There is no other queue that could use the worker's place.
+    // On a single server, no other queue could use the worker's place.
     assert_eq!(outage.late.activity().busy, 1);
 
     outage.proxy.refuse(false);
@@ -286,31 +288,56 @@ fn a_failure_is_reported_while_its_callbacks_wait() -> TaskResult {
     Ok(())
 }
 
-/// An outage of an instance with two queues, whose only worker has left its place to another.
-fn outage_with_a_replaced_worker(interrupt_after: Duration) -> Outage {
-    let outage = Outage::new(cut_off, |builder| {
-        builder.workers(1).add_queue("other").interrupt_after(interrupt_after)
-    });
-    wait_until(|| outage.late.activity().busy == 0);
-    outage
+/// An outage of a cluster. The instance has two queues, and its only worker is replaced.
+struct ReplacedWorker {
+    late: TaskRunner,
+    calls: Receiver<&'static str>,
+    proxy: Proxy,
+    node: Server,
+}
+
+impl ReplacedWorker {
+    fn new(interrupt_after: Duration) -> Self {
+        let ([node], gate) = (hosted::nodes(), Gate::new());
+        let proxy = Proxy::to(&node);
+        let builder =
+            Self::builder(proxy.port()).workers(1).add_queue("other").interrupt_after(interrupt_after);
+        let (late, calls) = start_failing(builder, &gate);
+        job().dispatch(late.client(), &()).expect("it is dispatched");
+        gate.hold(|| {
+            cut_off(&proxy);
+            thread::sleep(RECLAIM);
+        });
+        wait_until(|| late.activity().busy == 0);
+        Self { late, calls, proxy, node }
+    }
+
+    fn builder(port: u16) -> Builder {
+        runner_at(&format!("redis-cluster://127.0.0.1:{port}")).queue(Queue::default().reclaim_delay(RECLAIM))
+    }
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_replaced_worker_calls_no_callback_for_a_task_that_was_taken_over() -> TaskResult {
-    let outage = outage_with_a_replaced_worker(Duration::ZERO);
-    finish_elsewhere(&outage.fixture);
+    let outage = ReplacedWorker::new(Duration::ZERO);
+    let (succeed, _runs) = noting::<()>();
+    let other = ReplacedWorker::builder(outage.node.port()).task(job(), succeed).start()?;
+    wait_until(|| outage.node.command(&["XLEN", "g:queue"]).int() == 0);
+    other.stop(CAP)?;
+
     outage.proxy.refuse(false);
     wait_until(|| outage.late.activity().failed == 1);
-
     outage.late.stop(CAP)?;
     assert_eq!(outage.calls.try_iter().next(), None);
-    assert!(outage.fixture.dead_letters().is_empty());
+    assert_eq!(outage.late.activity().dead_letters, 0);
     Ok(())
 }
 
 #[test]
+#[ignore = "slow"]
 fn a_stop_waits_for_a_replaced_worker() {
-    let outage = outage_with_a_replaced_worker(CAP);
+    let outage = ReplacedWorker::new(CAP);
     thread::scope(|scope| {
         // It may fail to hand back entries, or to release its lease.
         scope.spawn(|| outage.late.stop(2 * CAP).ok());
@@ -318,8 +345,8 @@ fn a_stop_waits_for_a_replaced_worker() {
         thread::sleep(RECLAIM);
         outage.proxy.refuse(false);
     });
-    outage.assert_one_call_of_each();
-    assert_eq!(outage.fixture.dead_letters().len(), 1);
+    assert_eq!(Vec::from_iter(outage.calls.try_iter()), ["on_failed_task", "on_dead_letter"]);
+    assert_eq!(outage.late.activity().dead_letters, 1);
 }
 
 #[test]

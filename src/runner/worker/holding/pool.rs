@@ -6,7 +6,7 @@
 //!   its cap is reached.
 //! - The pool should have its *target* number of workers, plus *substitutes* for those whose task ignores its timeout or
 //!   its cancellation. Any further workers are *surplus*, and end after their task.
-//! - A worker that has to wait for a silent server can leave its place to a new thread. While it is *absent*, it counts
+//! - A worker that has to wait for a silent server can be *replaced* by a new thread. It then counts
 //!   neither as a worker nor as busy, but a stop still waits for it.
 //! - *Room* is how many more entries are worth fetching. A fetcher *reserves* room before it asks the server, so that no
 //!   other fetcher fills the same room.
@@ -58,10 +58,10 @@ struct PoolState {
     target: u32,
     /// How many more there should be, to replace workers whose tasks are [overdue](Pool::substitute).
     substitutes: u32,
-    /// How many worker threads exist, without the absent ones.
+    /// How many worker threads exist, without the replaced ones.
     workers: u32,
-    /// How many have [left their place](Pool::leave_place) to another thread.
-    absent: u32,
+    /// How many are [replaced](Pool::replace_worker) for now.
+    replaced: u32,
     /// The parked workers. The last one is woken first, since its core still has its data.
     sleeping: Vec<Thread>,
     /// The worker that was woken and does not run yet.
@@ -188,25 +188,25 @@ impl Pool {
     }
 
     /// Gives the calling worker's place to a new thread, which runs `replacement`. The caller must be [busy](Self::take), and
-    /// is absent until it drops the guard. The pool then has a surplus worker.
+    /// counts as replaced until it drops the guard. The pool then has a surplus worker.
     ///
-    /// Returns `None` if `max_absent` workers are already absent, or the pool is closed.
-    pub(crate) fn leave_place(
+    /// Returns `None` if `most_replaced` workers are already replaced, or the pool is closed.
+    pub(crate) fn replace_worker(
         &self,
-        max_absent: u32,
+        most_replaced: u32,
         replacement: impl FnOnce() + Send + 'static,
-    ) -> Result<Option<AbsentWorker<'_>>, Error> {
+    ) -> Result<Option<ReplacedWorker<'_>>, Error> {
         let mut state = self.lock();
-        if state.is_closed || state.absent >= max_absent {
+        if state.is_closed || state.replaced >= most_replaced {
             return Ok(None);
         }
 
-        self.threads.spawn(&format!("tr-work-{}", state.workers + state.absent), replacement)?;
-        state.absent += 1;
+        self.threads.spawn(&format!("tr-work-{}", state.workers + state.replaced), replacement)?;
+        state.replaced += 1;
         self.busy.fetch_sub(1, Ordering::SeqCst);
         drop(state);
         self.room.wake();
-        Ok(Some(AbsentWorker(self)))
+        Ok(Some(ReplacedWorker(self)))
     }
 
     /// Starts threads until the pool has the wanted number. Then wakes the sleeping workers, so that any surplus ends, and
@@ -577,18 +577,20 @@ impl Drop for BusyWorker<'_> {
     }
 }
 
-/// A worker that has left its place to another thread.
-pub(crate) struct AbsentWorker<'a>(&'a Pool);
+/// A worker whose place another thread has taken.
+pub(crate) struct ReplacedWorker<'a>(&'a Pool);
 
-impl Drop for AbsentWorker<'_> {
+impl Drop for ReplacedWorker<'_> {
     /// Counts it as a busy worker again.
     fn drop(&mut self) {
         let Self(pool) = self;
         let mut state = pool.lock();
-        state.absent -= 1;
+        state.replaced -= 1;
         state.workers += 1;
         pool.busy.fetch_add(1, Ordering::SeqCst);
         pool.publish_surplus(&state);
+        // An idle worker has to end now, even if this one never finishes.
+        Pool::wake_all(state);
     }
 }
 

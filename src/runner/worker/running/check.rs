@@ -108,7 +108,7 @@ pub(super) fn parse_message(entry: &Entry) -> Result<TaskMessage<'_>, String> {
 ///
 /// Near a crashing task's last attempt, this asks the server whether its crashes may be another task's fault.
 pub(super) fn look_up_task<'a>(
-    instance: &'a Instance,
+    instance: &'a Arc<Instance>,
     queue: &'a QueueState,
     fetched: FetchedEntry,
     message: &'a Result<TaskMessage<'a>, String>,

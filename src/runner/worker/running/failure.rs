@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::held_task::{HeldTask, TaskFailure};
-use super::late::{LeavePlace, has_lost};
+use super::late::has_lost;
 use super::settle::{end, end_without_effects};
 use crate::base::{log, millis};
 use crate::runner::error::{Error, ErrorKind};
@@ -25,10 +25,10 @@ use crate::runner::worker::settling::settlement::{GivenUpTask, ScheduledRetry, S
 const MAX_LISTED_CHARS: usize = 1000;
 
 /// Settles a task that could not start, or whose handler has failed.
-pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>, leave_place: &LeavePlace<'_>) {
+pub(super) fn settle_failure(task: HeldTask<'_>, failure: TaskFailure<'_>) {
     let TaskFailure { kind, error } = failure;
     // This comes first, since the server's answer can also bring a cancellation.
-    let is_lost = has_lost(&task, kind, &error, leave_place);
+    let is_lost = has_lost(&task, kind, &error);
     if task.is_cancelled() {
         log::debug!("{error}; it was cancelled, and is not tried again");
         return end_without_effects(task, Ending::Cancelled);

@@ -1,5 +1,6 @@
 //! The task that a worker is processing, which each step of [`running`](super) receives.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::handler::Handler;
@@ -12,7 +13,7 @@ use crate::runner::worker::instance::queue::QueueState;
 
 /// An entry that a worker has taken, with its parsed message and its handler.
 pub(super) struct HeldTask<'a> {
-    pub(super) instance: &'a Instance,
+    pub(super) instance: &'a Arc<Instance>,
     pub(super) queue: &'a QueueState,
     pub(super) fetched: FetchedEntry,
     /// The error says why the message is invalid.

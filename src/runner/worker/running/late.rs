@@ -4,18 +4,19 @@
 //! succeeded. The server refuses that worker's writes, but cannot stop its callbacks. So the worker asks first.
 //!
 //! The answer takes as long as the outage, and no time limit could tell what it will be. So a worker that gets none reports the
-//! failure, and leaves its place in the pool to a new thread, which serves the other queues.
+//! failure. On a cluster, a new thread replaces it meanwhile, and serves the queues of other nodes.
 
 use std::fmt::Display;
 use std::time::Duration;
 
 use super::held_task::HeldTask;
+use super::worker;
 use crate::base::log;
 use crate::redis::ErrorClass;
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::FailureKind;
 use crate::runner::worker::holding::confirm::confirm_batch;
-use crate::runner::worker::holding::pool::AbsentWorker;
+use crate::runner::worker::holding::pool::ReplacedWorker;
 
 /// How long one question may take, so that a stop is noticed soon. A slower server's answer comes with the regular heartbeat.
 const QUESTION_LIMIT: Duration = Duration::from_millis(500);
@@ -25,18 +26,10 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const OTHER_SERVER: &str =
     "Redis has restarted, failed over or moved the queue since it began, or the Redis user lacks +info";
 
-/// Gives the calling worker's place in the pool to a new thread, if that is of any use.
-pub(super) type LeavePlace<'a> = dyn Fn() -> Result<Option<AbsentWorker<'a>>, Error> + 'a;
-
 /// Whether a failed task is no longer this instance's to settle.
 ///
 /// If that is in doubt and a callback would be called, it asks the server first.
-pub(super) fn has_lost(
-    task: &HeldTask<'_>,
-    kind: FailureKind<'_>,
-    error: &Error,
-    leave_place: &LeavePlace<'_>,
-) -> bool {
+pub(super) fn has_lost(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) -> bool {
     let HeldTask { instance, fetched, .. } = task;
     let is_lost = || fetched.batch.is_lost(fetched.index);
     let has_callback = instance.has_failure_callback();
@@ -44,63 +37,59 @@ pub(super) fn has_lost(
         return is_lost();
     }
 
-    let mut wait = Wait { task, failure: error, leave_place, has_begun: false, absence: None };
+    let mut wait = Wait { task, failure: error, has_begun: false, _replaced: None };
     await_confirmation(&mut wait);
     // A foreign task was not taken over, but forgotten by the server. The callbacks may be its last trace.
     is_lost() && !fetched.is_foreign() && !may_be_forgotten(&mut wait)
 }
 
 /// A worker's wait for a server that does not answer. Dropping it returns the worker to the pool.
-struct Wait<'a, 'pool> {
+struct Wait<'a> {
     task: &'a HeldTask<'a>,
     failure: &'a Error,
-    leave_place: &'a LeavePlace<'pool>,
     has_begun: bool,
-    absence: Option<AbsentWorker<'pool>>,
+    _replaced: Option<ReplacedWorker<'a>>,
 }
 
-impl Wait<'_, '_> {
+impl<'a> Wait<'a> {
     /// Pauses after a question without an answer. Returns whether a stop has ended the wait.
     fn pause(&mut self) -> bool {
         let instance = self.task.instance;
-        if instance.interrupting.is_set() {
-            return true;
-        }
-
-        if !self.has_begun {
+        if !self.has_begun && !instance.interrupting.is_set() {
+            self.has_begun = true;
+            self._replaced = self.replace_worker();
             self.report_failure();
         }
-        if self.absence.is_none() {
-            self.leave_pool();
-        }
-        self.has_begun = true;
         instance.interrupting.wait(RETRY_PAUSE)
     }
 
-    /// The failure is reported again with its consequence, once that is known.
+    /// This report is about the wait. The failure gets one of its own kind once its consequence is known.
     fn report_failure(&self) {
-        let what = format!(
-            "{}; its failure callbacks wait until Redis says whether this instance still holds it",
-            self.failure,
-        );
-        self.task.report(Error::new(self.failure.kind(), what));
+        let what = "the failure callbacks wait until Redis says whether this instance still holds the task";
+        self.task.report(Error::with(ErrorKind::Transient, what, self.failure.clone()));
     }
 
-    fn leave_pool(&mut self) {
-        match (self.leave_place)() {
-            Ok(absence) => self.absence = absence,
-            // Each pause tries again, and only the first one reports.
-            Err(_) if self.has_begun => {}
-            Err(error) => {
-                self.task.instance.callbacks.report(error.and(" to replace a worker that waits for Redis"));
-            }
+    /// Gives this worker's place to a new thread, if another queue can use that.
+    fn replace_worker(&self) -> Option<ReplacedWorker<'a>> {
+        let instance = self.task.instance;
+        // Outside a cluster, all queues are silent together.
+        if !instance.store.redis().is_cluster() {
+            return None;
         }
+
+        // A silent queue starts no more tasks, so it holds up one pool of workers at most.
+        let other_queues = instance.queues.len() as u32 - 1;
+        let most_replaced = instance.settings.max_workers().saturating_mul(other_queues);
+        instance.pool.replace_worker(most_replaced, worker(instance)).unwrap_or_else(|error| {
+            self.task.report(error.and(" to replace a worker that waits for Redis"));
+            None
+        })
     }
 }
 
 /// Whether the server may have restarted or failed over since the task began. In a busy queue, a task that it has forgotten
 /// looks taken over.
-fn may_be_forgotten(wait: &mut Wait<'_, '_>) -> bool {
+fn may_be_forgotten(wait: &mut Wait<'_>) -> bool {
     let task = wait.task;
     let HeldTask { instance, queue, fetched, .. } = task;
     let Some(run) = fetched.run() else { return false };
@@ -129,7 +118,7 @@ fn may_be_forgotten(wait: &mut Wait<'_, '_>) -> bool {
 ///
 /// It gives up if the server refuses to say, or when a stop asks the running tasks to end. The task then counts as held,
 /// since leaving it to another instance would run it again.
-fn await_confirmation(wait: &mut Wait<'_, '_>) {
+fn await_confirmation(wait: &mut Wait<'_>) {
     let task = wait.task;
     let HeldTask { instance, queue, fetched, .. } = task;
     let limit = QUESTION_LIMIT.min(instance.settings.call_limit);

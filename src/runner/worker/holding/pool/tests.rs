@@ -66,14 +66,14 @@ fn busy_pool(workers: u32) -> Pool {
 }
 
 #[test]
-fn an_absent_worker_makes_room_and_is_surplus_when_it_returns() {
+fn a_replaced_worker_makes_room_and_is_surplus_when_it_returns() {
     let pool = busy_pool(2);
     let (started, has_started) = bounded(1);
-    let absent = pool.leave_place(1, move || _ = started.send(())).expect("a thread");
+    let replaced = pool.replace_worker(1, move || _ = started.send(())).expect("a thread");
     assert_eq!(has_started.recv_timeout(CAP), Ok(()));
     assert_eq!((pool.threads(), pool.busy(), pool.idle()), (2, 1, 1));
 
-    drop(absent);
+    drop(replaced);
     assert_eq!((pool.threads(), pool.busy(), pool.idle()), (3, 2, 0));
     assert!(pool.next_batch().is_none());
     assert_eq!(pool.threads(), 2);
@@ -82,7 +82,7 @@ fn an_absent_worker_makes_room_and_is_surplus_when_it_returns() {
 #[test]
 fn no_worker_is_replaced_beyond_the_bound_or_during_a_stop() {
     let pool = busy_pool(2);
-    let leave = || pool.leave_place(1, || ()).expect("no error");
+    let leave = || pool.replace_worker(1, || ()).expect("no error");
     let first = leave().expect("there is room for one");
     assert!(leave().is_none());
 
