@@ -91,7 +91,7 @@ impl Queue {
     ///
     /// An instance does not serve a queue whose weight is 0.
     ///
-    /// The shares are averaged over several fetches, regardless of run time. Once a queue has been emptied, its earlier
+    /// The shares are averaged over several fetches, regardless of run time. Once a queue's backlog has been emptied, its earlier
     /// starts no longer count against its share.
     ///
     /// Defaults to 1.

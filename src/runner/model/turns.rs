@@ -23,13 +23,17 @@ impl Turns {
         queues.sort_unstable_by_key(|&queue| (self.positions[queue], u32::MAX - self.weights[queue], queue));
     }
 
-    /// An empty queue owes nothing, and no queue owes more than `most_held` tasks: as many as the instance would now hold.
-    /// Otherwise, after fetching 1,000 short tasks, a queue would wait for 1,000 long ones of another.
-    pub(crate) fn limit_debts(&mut self, most_held: u64, is_empty: impl Fn(usize) -> bool) {
-        for (queue, position) in self.positions.iter_mut().enumerate() {
-            let tasks = if is_empty(queue) { 0 } else { most_held };
-            *position = (STEP / u128::from(self.weights[queue]) * u128::from(tasks)).min(*position);
+    /// No queue owes more than `most_held` tasks: as many as the instance would now hold. Otherwise, after fetching 1,000 short
+    /// tasks, a queue would wait for 1,000 long ones of another.
+    pub(crate) fn limit_debts(&mut self, most_held: u64) {
+        for (position, weight) in self.positions.iter_mut().zip(&self.weights) {
+            *position = (STEP / u128::from(*weight) * u128::from(most_held)).min(*position);
         }
+    }
+
+    /// A queue's earlier tasks no longer count against its share.
+    pub(crate) fn forgive(&mut self, queue: usize) {
+        self.positions[queue] = 0;
     }
 
     /// Records that this many tasks were fetched from a queue.
@@ -68,11 +72,14 @@ mod tests {
     }
 
     #[test]
-    fn an_emptied_queue_owes_nothing_and_another_no_more_than_the_instance_holds() {
-        for (is_empty, owed) in [(true, 0), (false, 10)] {
+    fn a_forgiven_queue_owes_nothing_and_another_no_more_than_the_instance_holds() {
+        for (is_forgiven, owed) in [(true, 0), (false, 10)] {
             let mut turns = Turns::new(vec![1, 1, 1], false);
             turns.fetched(0, 1000);
-            turns.limit_debts(10, |queue| is_empty && queue == 0);
+            if is_forgiven {
+                turns.forgive(0);
+            }
+            turns.limit_debts(10);
             assert_eq!(shares(&mut turns, &[0, 1], owed + 1), [1, owed, 0]);
         }
     }

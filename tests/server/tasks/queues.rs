@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use harness::{CAP, Proxy, Server, eventually};
-use taskrunner::runner::{Builder, Client, Context, ErrorKind, Queue, Task, TaskRunner};
+use taskrunner::runner::{Builder, Client, Context, ErrorKind, Queue, Task, TaskResult, TaskRunner};
 
 use super::QueueFixture;
 use super::hosted::nodes;
@@ -89,6 +89,32 @@ fn a_fetch_from_several_queues_keeps_their_weights() {
     let (_runner, queues) = start(three_queues(&proxy.url()).add_queue("empty").batch(20));
     let shares = shares(&queues, 2000);
     assert!(matches!(shares, [1080..=1320, 500..=700, 120..=280]), "{shares:?}");
+}
+
+#[test]
+fn a_queue_that_each_fetch_empties_gets_no_more_than_its_share() {
+    let (server, proxy) = distant_server();
+    fill(&server.url(), "urgent", 2000);
+    let client = Client::builder(server.url(), "shop")
+        .queue("bulk".into())
+        .task("note")
+        .connect()
+        .expect("valid options");
+    let (ran, queues) = unbounded();
+    // Each task of `bulk` adds another, and every tenth of `urgent` does too. So `bulk` has ever more to offer.
+    let work = move |_: &Context, queue: String| {
+        if queue == "bulk" || ran.len() % 10 == 0 {
+            client.dispatch("note", "bulk")?;
+        }
+        TaskResult::Ok(ran.send(queue)?)
+    };
+    let runner = three_queues(&proxy.url()).task("note", work).start().expect("it starts");
+    eventually(CAP, || (queues.len() >= 1500).then_some(()).ok_or(queues.len()));
+    drop(runner);
+
+    // Its weight gives it a seventh.
+    let [_, _, bulk] = shares(&queues, 1500);
+    assert!(bulk <= 1500 / 4, "{bulk}");
 }
 
 #[test]

@@ -4,14 +4,14 @@
 -- ARGV: group, consumer, most entries, the bytes after which it stops; then optionally for each stream its most entries, and
 -- how many to read in its first step.
 -- Returns a list of all their strings (each entry's id, then its fields' names and values), followed by each entry's number
--- of fields. EMPTIED or CAPPED follows the entries of each stream that it has finished. The reply is flat because the server
--- needs far longer for a nested table than for a string.
+-- of fields. EMPTIED, CAPPED or FAILED follows the entries of each stream that it has finished. The reply is flat because the
+-- server needs far longer for a nested table than for a string.
 
 local group, consumer, entries_left, bytes_left = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
 
 -- The server holds up to four copies of what a script reads, so this is a fifth of a plain read.
 local LARGEST_STEP = 20
-local EMPTIED, CAPPED = -1, -2
+local EMPTIED, CAPPED, FAILED = -1, -2, -3
 
 local strings, string_count = {}, 0
 local reply, reply_count = {strings}, 1
@@ -34,16 +34,16 @@ local function add_entries(entries)
   entries_left = entries_left - #entries
 end
 
--- Reads up to `most` entries of a stream, in steps that double. Returns EMPTIED or CAPPED, or nil if the script has to stop.
+-- Reads up to `most` entries of a stream, in steps that double. Returns how that has ended, or nil if the script has read enough.
 local function read_stream(stream, most, step)
   while entries_left > 0 and bytes_left > 0 do
     if most == 0 then return CAPPED end
     step = math.min(step, LARGEST_STEP, most, entries_left)
 
-    -- An error must not hide the entries that are delivered already. The next call meets it again.
+    -- An error must not hide the entries that are delivered already. The caller meets it again when it reads this stream alone.
     local call = string_count == 0 and redis.call or redis.pcall
     local found = call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', step, 'STREAMS', stream, '>')
-    if found and found.err then return nil end
+    if found and found.err then return FAILED end
 
     local entries = found and found[1] and found[1][2] or {}
     add_entries(entries)
@@ -60,5 +60,7 @@ for i, stream in ipairs(KEYS) do
   if not ending then break end
   reply_count = reply_count + 1
   reply[reply_count] = ending
+  -- This stream may be owed the rest.
+  if ending == FAILED then break end
 end
 return reply

@@ -27,8 +27,10 @@ const READ_BYTES: usize = 1 << 20;
 const PLAIN_ENTRY_DEPTH: usize = 3;
 /// The script's reply has the list of all strings as its first element.
 const SCRIPT_STRINGS_DEPTH: usize = 1;
-/// In that reply, a negative number follows the entries of each queue that the script has finished: this one if it is empty.
+/// In that reply, a negative number follows the entries of each queue that the script has finished. These two say that it is empty, or
+/// that reading it has failed.
 const EMPTIED: i64 = -1;
+const FAILED: i64 = -3;
 
 /// Which undelivered entries to read.
 pub(crate) struct ReadRequest<'a> {
@@ -56,6 +58,8 @@ pub(crate) struct NewEntries {
     pub(crate) entries: Vec<Entry>,
     /// The queue had no more. Reading again to confirm that would delay the next task.
     pub(crate) is_emptied: bool,
+    /// An error has ended the read here. It is not returned, since entries had been delivered by then.
+    pub(crate) has_failed: bool,
 }
 
 /// Reads undelivered entries, and returns those of each queue that it has reached, in the order of the request.
@@ -101,8 +105,11 @@ fn read_plainly(
     // Some servers reply with empty streams instead of an error if the group does not exist.
     check_groups(connection, keys, &streams)?;
     let found = by_queue(request.queues, streams).ok_or_else(malformed)?;
-    let new_entries =
-        |entries: Vec<Entry>| NewEntries { is_emptied: entries.len() < request.count as usize, entries };
+    let new_entries = |entries: Vec<Entry>| NewEntries {
+        is_emptied: entries.len() < request.count as usize,
+        has_failed: false,
+        entries,
+    };
     Ok(found.into_iter().map(new_entries).collect())
 }
 
@@ -167,6 +174,7 @@ fn split_into_queues(reply: Value) -> Option<Vec<NewEntries>> {
         NewEntries {
             entries: entries.by_ref().take(count).collect(),
             is_emptied: numbers.last() == Some(&EMPTIED),
+            has_failed: numbers.last() == Some(&FAILED),
         }
     };
     Some(numbers.split_inclusive(|number| *number < 0).map(new_entries).collect())
@@ -286,6 +294,25 @@ mod tests {
         assert_eq!(read(50, 1, [60, 5, 5], [4, 50, 50]), [(4, false), (5, true), (5, true)]);
         // The bytes run out after steps of one entry and of two.
         assert_eq!(read(50, READ_BYTES / 2, [0, 9, 1], [50; 3]), [(0, true), (3, false)]);
+    }
+
+    #[test]
+    #[ignore = "needs a server"]
+    fn a_broken_queue_is_named_beside_the_entries_that_came_before_it() {
+        let server = Server::start();
+        let redis = RedisStore::open(&server.url()).expect("a good URL");
+        let stores = ["a", "b"]
+            .map(|name| QueueStore::new(redis.clone(), "g", &Queue::named(name)).expect("good names"));
+        let mut connection = stores[0].connection(&Arc::default(), CAP);
+        stores[0].session(&mut connection).consumer_group().create().expect("a new group");
+        server.command(&["XADD", "g:a", "*", "payload", "{}"]);
+        server.command(&["SET", "g:b", "no stream"]);
+
+        let queues = stores.each_ref().map(|store| QueueRead { store, most: 10, fitting: 10 });
+        let request = ReadRequest { queues: &queues, consumer: "worker", count: 10, block: None };
+        let found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
+        let outcomes = Vec::from_iter(found.iter().map(|found| (found.entries.len(), found.has_failed)));
+        assert_eq!(outcomes, [(1, false), (0, true)]);
     }
 
     #[test]

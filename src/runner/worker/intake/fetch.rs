@@ -40,7 +40,7 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut
         // A queue's debt is how far it is ahead of its share; it gets no turn until the others catch up. The limit
         // keeps many short tasks of one queue from making it wait for as many long ones of another.
         let most_held = workers.saturating_add(throughput.ahead());
-        fetcher.turns.limit_debts(most_held, |index| queues[index].intake.is_empty());
+        fetcher.turns.limit_debts(most_held);
 
         let most_per_fetch = settings.batch_for(round_trip);
         let fetch_count =
@@ -77,7 +77,7 @@ impl Fetcher<'_> {
 
     /// Takes up to `count` entries from these queues, in their order. Entries that were handed back are older than a queue's new
     /// ones, and so go first.
-    fn take_turns(&mut self, mut order: &[usize], count: u32) {
+    fn take_turns(&mut self, mut order: &[usize], mut count: u32) {
         while let Some(&first) = order.first() {
             let intake = &self.instance.queues[first].intake;
             if intake.is_settler_busy() {
@@ -95,8 +95,10 @@ impl Fetcher<'_> {
 
             let (together, rest) = order.split_at(self.readable_together(order));
             let outcomes = self.read(together, count, None);
-            let empty = outcomes.iter().filter(|outcome| outcome.count == 0 && outcome.is_emptied);
-            if empty.count() < together.len() {
+            let received: usize = outcomes.iter().map(|outcome| outcome.count).sum();
+            count = count.saturating_sub(received as u32);
+            let emptied = outcomes.iter().filter(|outcome| outcome.is_emptied).count();
+            if count == 0 || emptied < together.len() {
                 return;
             }
             order = rest;
@@ -193,6 +195,11 @@ impl Fetcher<'_> {
         for &ReadOutcome { index, count, is_emptied } in &outcomes {
             self.turns.fetched(index, count);
             let intake = &self.instance.queues[index].intake;
+            // The end of a backlog clears its debt. A queue that each fetch finds entries in keeps paying for them, or it could
+            // always go first.
+            if is_emptied && (count == 0 || !intake.is_empty()) {
+                self.turns.forgive(index);
+            }
             if is_emptied {
                 intake.set_empty();
                 intake.watcher.wake();

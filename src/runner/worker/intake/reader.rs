@@ -254,12 +254,14 @@ impl<'a> Reader<'a> {
         let mut outcomes = Vec::new();
         for &ArrivedEntries { index, queue, ref found, .. } in &arrivals {
             let source = &mut self.sources[index];
-            source.read_at = now;
-            source.has_failed = false;
-            source.retry.succeeded(now);
+            source.has_failed = found.has_failed;
+            if !found.has_failed {
+                source.read_at = now;
+                source.retry.succeeded(now);
+                queue.intake.fetch_succeeded();
+            }
 
             let count = found.entries.len();
-            queue.intake.fetch_succeeded();
             queue.intake.fetch_sizes().record(count, found.entries.iter().map(Entry::size).sum());
             outcomes.push(ReadOutcome { index, count, is_emptied: found.is_emptied });
         }

@@ -86,7 +86,9 @@ impl Watcher<'_> {
     fn share(&mut self) -> u32 {
         let Instance { pool, queues, settings, .. } = self.instance;
         let weight = |queue: &QueueState| queue.store.options.weight;
-        let outranks = |other: &QueueState| weight(other) > weight(self.queue) && !other.intake.is_empty();
+        let outranks = |other: &QueueState| {
+            weight(other) > weight(self.queue) && !other.intake.is_empty() && other.intake.keeps_priority()
+        };
         if settings.is_strict && queues.iter().any(outranks) {
             return 0;
         }

@@ -183,7 +183,9 @@ impl SimulatedGroup {
 
         while self.running.len() + self.prefetched.len() < workers + self.setup.prefetch {
             let ready = (0..self.queues.len()).filter(|index| self.queues[*index].is_ready());
-            let Some(index) = self.turns.next(ready) else { break };
+            let mut order = Vec::from_iter(ready);
+            self.turns.sort(&mut order);
+            let Some(&index) = order.first() else { break };
             self.turns.fetched(index, 1);
             let queue = &mut self.queues[index];
             queue.held += 1;
