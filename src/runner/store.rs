@@ -82,7 +82,7 @@ pub(crate) use inspect::queue::InspectedQueue;
 pub(crate) use keys::{DelayedSet, QueueKeys};
 #[cfg(feature = "cli")]
 pub(crate) use keys::{beside, replication, unique_lock};
-pub(crate) use limits::admit::{Admission, HoldRequest, RepairCursor, StartReply, StartRequest, TimerRun};
+pub(crate) use limits::admit::{Admission, PermitRequest, RepairCursor, StartReply, StartRequest, TimerRun};
 pub(crate) use locks::locks_per_call;
 pub(crate) use migration::MigrationStore;
 pub(crate) use notifications::{Notification, Subscriber, Topic};

@@ -41,14 +41,14 @@ pub(crate) struct StartRequest<'a> {
 }
 
 /// A fetched task without a permit, at its first delivery. It neither coalesces nor expires.
-pub(crate) struct HoldRequest<'a> {
+pub(crate) struct PermitRequest<'a> {
     pub(crate) entry: &'a Entry,
     pub(crate) consumer: &'a str,
     pub(crate) lanes: &'a LaneList,
 }
 
-/// The answer to some [`HoldRequest`]s.
-pub(crate) struct HoldReply {
+/// The answer to some [`PermitRequest`]s.
+pub(crate) struct PermitReply {
     /// The positions of the requests whose tasks have left the stream.
     pub(crate) held_back: Vec<usize>,
     /// The positions of those whose tasks have got their permits, and stay fetched.
@@ -131,11 +131,11 @@ impl LimitStore<'_> {
 
     /// Holds back those of these tasks that have to wait, as [`admit`](Self::admit) would, and gives the others their permits. It
     /// charges no start, and is safe while workers ask for the same tasks.
-    pub(crate) fn hold_back(&mut self, requests: &[HoldRequest<'_>]) -> Result<HoldReply, Error> {
+    pub(crate) fn admit_many(&mut self, requests: &[PermitRequest<'_>]) -> Result<PermitReply, Error> {
         let Session { store, keys, .. } = self.session;
         let mut values = Packer::default();
         values.list(requests.len());
-        for HoldRequest { entry, consumer, lanes } in requests {
+        for PermitRequest { entry, consumer, lanes } in requests {
             let values_to_copy = 2 * entry.task_fields().len() as u32;
             let is_unstarted = false;
             values.list(7).text(&*entry.id).text(consumer).text(entry.task_id());
@@ -147,7 +147,7 @@ impl LimitStore<'_> {
         eval.arg(values.0);
         let (held_back, timer_micros, admitted): (_, Option<u64>, _) =
             self.call(&eval, "check tasks against")?;
-        Ok(HoldReply { held_back, admitted, timer: timer_micros.map(Duration::from_micros) })
+        Ok(PermitReply { held_back, admitted, timer: timer_micros.map(Duration::from_micros) })
     }
 
     /// Charges the starts of admitted tasks to their rates. It is safe to repeat. Returns the time until the next timer.

@@ -102,8 +102,8 @@ fn check_permit(
         consumer: &task.fetched.batch.consumer,
         lanes,
         expires: message.expires_at.is_some(),
-        // An earlier delivery may have started the task, and crashed before the charge.
-        may_be_uncharged: may_charge_later && entry.deliveries > 1,
+        // An earlier delivery may have started the task, and crashed before the charge. It may have got its permit only then.
+        may_be_uncharged: (may_charge_later || rate_use == RateUse::Fast) && entry.deliveries > 1,
         may_be_replaced,
         is_charged: rate_use != RateUse::Unreadable,
     };

@@ -10,7 +10,7 @@ use super::held_task::HeldTask;
 use crate::base::log;
 use crate::runner::model::{LaneList, TaskMessage, belongs_to_other_group};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
-use crate::runner::store::{HoldRequest, fits_script};
+use crate::runner::store::{PermitRequest, fits_script};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
@@ -31,7 +31,7 @@ pub(super) fn ask_with_others(
     message: &TaskMessage<'_>,
 ) -> BulkAnswer {
     let HeldTask { instance, queue, fetched, .. } = task;
-    if !is_plain(queue, fetched, handler, message) {
+    if !can_share_call(queue, fetched, handler, message) {
         return BulkAnswer::Undecided;
     }
 
@@ -54,14 +54,14 @@ pub(super) fn ask_with_others(
 }
 
 fn admit_or_hold_back(instance: &Instance, queue: &QueueState, tasks: &[(&FetchedEntry, LaneList)]) {
-    let requests = Vec::from_iter(tasks.iter().map(|(fetched, lanes)| HoldRequest {
+    let requests = Vec::from_iter(tasks.iter().map(|(fetched, lanes)| PermitRequest {
         entry: fetched.entry(),
         consumer: &fetched.batch.consumer,
         lanes,
     }));
     let interruptions = queue.store.interruptions();
     let reply =
-        match queue.store.session(&mut instance.worker_connection(queue)).limits().hold_back(&requests) {
+        match queue.store.session(&mut instance.worker_connection(queue)).limits().admit_many(&requests) {
             Ok(reply) => reply,
             // Each task's own check follows, and reports the error if it lasts.
             Err(error) => return log::debug!("{error}"),
@@ -96,7 +96,7 @@ fn without_permits<'a>(
             continue;
         }
 
-        if !is_plain(queue, fetched, handler, &message) {
+        if !can_share_call(queue, fetched, handler, &message) {
             asking_alone.insert(name);
         } else if let Ok(lanes) = limits.lanes(name, message.payload)
             && !entry.is_admitted(&lanes)
@@ -108,7 +108,7 @@ fn without_permits<'a>(
 }
 
 /// Whether a task has limits, and asking for a permit is the first thing that a worker would do with it.
-fn is_plain(
+fn can_share_call(
     queue: &QueueState,
     fetched: &FetchedEntry,
     handler: &Handler,
