@@ -81,6 +81,7 @@ impl Request {
         let first = requests[0];
         let mut joined = Self { packed_depth: first.packed_depth, ..Self::about(&first.key).in_any_order() };
         for request in requests {
+            debug_assert!(request.packed_depth == first.packed_depth && !request.is_discarded_if_abandoned);
             let offset = joined.bytes.len();
             let shift = |range: &Range<usize>| range.start + offset..range.end + offset;
             for (position, CommandSpan { whole, script }) in request.commands.iter().enumerate() {

@@ -31,7 +31,9 @@ impl Connection {
 }
 
 impl Endpoint {
-    /// The positions of these requests, grouped by the server that has their keys, as far as that is known.
+    /// The positions of these requests, grouped by the server that has their keys.
+    ///
+    /// A request whose node is unknown stays alone. It will probably be redirected, which must use up no other's time.
     pub(crate) fn group_by_server(&self, requests: &[Request]) -> Vec<Vec<usize>> {
         let mut groups = Vec::<(_, Vec<usize>)>::new();
         for (position, request) in requests.iter().enumerate() {
@@ -39,7 +41,8 @@ impl Endpoint {
                 Topology::Cluster(map) => map.node_of(request.slot()),
                 Topology::Server | Topology::Sentinel(_) => None,
             };
-            match groups.iter_mut().find(|(other, _)| *other == node) {
+            let is_known = node.is_some() || !self.is_cluster();
+            match groups.iter_mut().find(|(other, _)| is_known && *other == node) {
                 Some((_, positions)) => positions.push(position),
                 None => groups.push((node, vec![position])),
             }

@@ -14,7 +14,7 @@ use std::{io, iter};
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
-use self::pool::{BorrowLimit, Borrower, ConnectionPool, Loan, Turn, stopping};
+use self::pool::{BorrowLimit, Borrower, ConnectionPool, Loan, WaitOutcome, stopping};
 use self::sharing::{CallBounds, MOST_BYTES, MOST_CALLS};
 use super::reply::{decode, unsigned};
 use crate::base::{Instant, millis, os};
@@ -43,6 +43,10 @@ pub(in crate::runner::store) static USAGE: Usage = Usage {
 
 /// How often [`on_one_server`] tries. After a failover, each of a runner's connections begins a generation.
 const MAX_GENERATIONS: u32 = 20;
+
+/// How many threads [`BoundedConnection::call_each`] uses at most. On a cluster, each needs a connection of its own.
+const THREADS_ON_A_SERVER: usize = 16;
+const THREADS_ON_A_CLUSTER: usize = 4;
 
 /// A connection on which every call ends within the call limit, or as soon as the task runner stops.
 #[derive(Debug)]
@@ -129,8 +133,8 @@ impl BoundedConnection {
 
     /// Calls `call` for each item, usually a queue, and returns the results in order.
     ///
-    /// Several items each get a thread, so that their calls [share](sharing) round trips, and a cluster node that hangs uses up no
-    /// other's time. Do not call this within [`on_one_server`], which does not apply to those threads.
+    /// Several items are spread over threads, so that their calls [share](sharing) round trips.
+    /// Do not call this within [`on_one_server`], which does not apply to those threads.
     pub(crate) fn call_each<T: Sync, R: Send>(
         &mut self,
         items: &[T],
@@ -139,7 +143,13 @@ impl BoundedConnection {
         if let [item] = items {
             return vec![call(item, self)];
         }
-        map_in_parallel(items, &|item| call(item, &mut self.another()))
+        let threads = if self.pool.is_cluster() { THREADS_ON_A_CLUSTER } else { THREADS_ON_A_SERVER };
+        let parts = Vec::from_iter(items.chunks(items.len().div_ceil(threads).max(1)));
+        let call_part = |part: &&[T]| {
+            let mut connection = self.another();
+            Vec::from_iter(part.iter().map(|item| call(item, &mut connection)))
+        };
+        map_in_parallel(&parts, &call_part).into_iter().flatten().collect()
     }
 
     /// The same pool and bounds, for another thread.
@@ -358,15 +368,13 @@ impl BoundedConnection {
     fn call_with_others(&self, request: &Request) -> Result<Response, CallError> {
         let end = self.deadline.min(Instant::now() + self.call_limit);
         let generation = self.pinned.as_ref().map(|pinned| pinned.generation);
-        let bounds = CallBounds { end, stop: Arc::clone(&self.stop), generation };
+        let bounds = CallBounds { end, slack: self.call_limit / 4, stop: Arc::clone(&self.stop), generation };
         let loan = match self.pool.lend(self.borrow_limit, &self.stop, end, Some((request, &bounds)))? {
-            Turn::Own(loan) => loan,
-            Turn::Shared(response) => return response.wait(),
+            WaitOutcome::Served(loan) => loan,
+            WaitOutcome::Taken(response) => return response.wait(),
         };
 
-        // A call that is about to time out must not make others do so.
-        let has_time = Instant::now() + self.call_limit / 4 <= end;
-        let others = if has_time { loan.take_waiting_calls(request, &bounds) } else { Vec::new() };
+        let others = loan.take_waiting_calls(request, &bounds);
         let requests = Vec::from_iter(iter::once(request).chain(others.iter().map(|other| &other.request)));
         let mut responses = self.send_together(loan, &requests, end);
         for (other, response) in others.into_iter().zip(responses.drain(1..)) {
@@ -411,8 +419,8 @@ impl BoundedConnection {
 
     fn take_loan(&self, stop: &StopSignal, end: Instant) -> Result<Loan<'_>, CallError> {
         match self.pool.lend(self.borrow_limit, stop, end, None)? {
-            Turn::Own(loan) => Ok(loan),
-            Turn::Shared(_) => unreachable!("no call was offered"),
+            WaitOutcome::Served(loan) => Ok(loan),
+            WaitOutcome::Taken(_) => unreachable!("no call was offered"),
         }
     }
 

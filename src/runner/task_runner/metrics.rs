@@ -60,7 +60,7 @@ impl TaskRunner {
                 let others =
                     registered.filter(|queue| monitored.iter().all(|known| known.name != queue.name));
                 queues.extend(others.take(MAX_OTHER_QUEUES).map(Arc::new));
-                self.instance.call_each(&queues, &|queue| {
+                self.instance.call_in_isolation(&queues, &|queue| {
                     queue
                         .session(&mut connect())
                         .inspection()

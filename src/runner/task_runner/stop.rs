@@ -238,8 +238,8 @@ impl TaskRunner {
     fn return_entries(&self) -> Result<(), Error> {
         let (instance, consumers) = (&self.instance, self.instance.consumers());
         let deadline = Instant::now() + instance.settings.call_limit;
-        Result::from_iter(self.connection(deadline).call_each(&instance.queues, |queue, connection| {
-            returns::return_all(instance, queue, connection, &consumers)
+        Result::from_iter(map_in_parallel(&instance.queues, &|queue| {
+            returns::return_all(instance, queue, &mut self.connection(deadline), &consumers)
         }))
     }
 
@@ -247,14 +247,15 @@ impl TaskRunner {
     fn leave(&self, deadline: Instant) -> Result<(), Error> {
         let (instance, consumers) = (&self.instance, self.instance.consumers());
         let connect = || self.connection(deadline);
-        let leave_queue = |queue: &QueueState, connection: &mut BoundedConnection| {
+        // Each queue gets a thread. On a server their calls then share round trips, and on a cluster a hung node holds up no other.
+        let leave_queue = |queue: &QueueState| {
+            let connection = &mut connect();
             returns::return_all(instance, queue, connection, &consumers)
                 .and(returns::return_running(instance, queue, connection))
                 .and(returns::delete_consumers(queue, connection, &consumers))
         };
-        let withdraw = |(store, _): &QueueSchedules, connection: &mut BoundedConnection| {
-            store.session(connection).schedules().withdraw(&instance.id)
-        };
+        let withdraw =
+            |(store, _): &QueueSchedules| store.session(&mut connect()).schedules().withdraw(&instance.id);
         let remove_record = || {
             let mut connection = connect();
             // A poll that hangs must leave time for the remaining calls.
@@ -263,10 +264,10 @@ impl TaskRunner {
         };
         // All of them are tried, even if the first one fails.
         let steps: [&(dyn Fn() -> Result<(), Error> + Sync); 5] = [
-            &|| Result::from_iter(connect().call_each(&instance.queues, leave_queue)),
+            &|| Result::from_iter(map_in_parallel(&instance.queues, &leave_queue)),
             &|| upkeep::report_timings(instance, &mut connect()),
             &remove_record,
-            &|| Result::from_iter(connect().call_each(&instance.schedules, withdraw)),
+            &|| Result::from_iter(map_in_parallel(&instance.schedules, &withdraw)),
             &|| {
                 // A few runs missing from a chart do not make the stop a failure.
                 history::record_runs(instance, &mut connect())
@@ -274,12 +275,10 @@ impl TaskRunner {
                 Ok(())
             },
         ];
-        Result::from_iter(instance.call_each(&steps, &|step| step())).inspect(|()| {
+        Result::from_iter(instance.call_in_isolation(&steps, &|step| step())).inspect(|()| {
             self.warn_of_stranded_retries(&mut connect());
             self.report_stranded_outboxes(&mut connect());
-            connect().call_each(&instance.queues, |queue, connection| {
-                returns::return_late(instance, queue, connection)
-            });
+            map_in_parallel(&instance.queues, &|queue| returns::return_late(instance, queue, &mut connect()));
         })
     }
 

@@ -132,7 +132,7 @@ impl Instance {
 
     /// Calls `call` for each item, and returns the results in order. On a cluster the calls run in parallel, so that a hung node
     /// cannot use up the time of the others.
-    pub(crate) fn call_each<T: Sync, R: Send>(
+    pub(crate) fn call_in_isolation<T: Sync, R: Send>(
         &self,
         items: &[T],
         call: &(impl Fn(&T) -> R + Sync),

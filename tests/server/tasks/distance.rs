@@ -42,6 +42,17 @@ const TABLE: &[Row] = &[
         ..ROW
     },
     Row {
+        name: "the same after a lost connection",
+        dispatch: |group, count| {
+            group.proxy.reset_all();
+            group.send(&Task::new("job"), 9, 0..count)
+        },
+        tasks: 1000,
+        has_trickles: true,
+        // After an error, each queue is read alone once.
+        bound: 0.15,
+    },
+    Row {
         name: "a few tasks in each queue",
         dispatch: |group, count| group.spread(&Task::new("job"), count),
         ..ROW
@@ -49,7 +60,7 @@ const TABLE: &[Row] = &[
     Row {
         name: "follow-ups into each queue",
         dispatch: |group, count| group.send(&Task::new("follow"), 0, 0..count),
-        bound: 0.2,
+        bound: 0.25,
         ..ROW
     },
     Row {
@@ -74,7 +85,8 @@ const TABLE: &[Row] = &[
             }
             Ok(batch.seal()?)
         },
-        bound: 0.25,
+        // On a cluster, four queues forward their counts at a time.
+        bound: 0.35,
         ..ROW
     },
     Row {
@@ -90,7 +102,7 @@ const TABLE: &[Row] = &[
     Row {
         name: "delayed tasks in each queue",
         dispatch: |group, count| group.spread_delayed(&Task::new("job"), count),
-        bound: 0.15,
+        bound: 0.2,
         ..ROW
     },
     Row {

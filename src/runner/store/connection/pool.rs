@@ -72,10 +72,11 @@ struct Caller {
 }
 
 /// How a wait for a connection has ended.
-pub(super) enum Turn<T> {
-    Own(T),
+pub(super) enum WaitOutcome<T> {
+    /// This thread may use a connection.
+    Served(T),
     /// Another thread has taken the call.
-    Shared(AwaitedResponse),
+    Taken(AwaitedResponse),
 }
 
 /// A borrowed connection. It is closed unless the borrower calls [`keep`](Self::keep).
@@ -122,7 +123,7 @@ impl ConnectionPool {
         stop: &StopSignal,
         end: Instant,
         offers: Option<(&Request, &CallBounds)>,
-    ) -> Result<Turn<Loan<'_>>, CallError> {
+    ) -> Result<WaitOutcome<Loan<'_>>, CallError> {
         let borrower = borrow_limit.borrower;
         let connections = self.state.get();
         // During an outage, a runner's call fails here with the shared error. A client's caller does not try again by
@@ -138,8 +139,8 @@ impl ConnectionPool {
         let mut refusal = None;
         while let Some(turn) = Self::wait_for_turn(connections, borrow_limit, stop, last_start, offers) {
             let mut state = match turn {
-                Turn::Own(state) => state,
-                Turn::Shared(response) => return Ok(Turn::Shared(response)),
+                WaitOutcome::Served(state) => state,
+                WaitOutcome::Taken(response) => return Ok(WaitOutcome::Taken(response)),
             };
             // Count the loan under the lock, and then release that, since opening can block. Dropping `permit` undoes the
             // count.
@@ -149,7 +150,7 @@ impl ConnectionPool {
             wake_next(state);
             let permit = LoanPermit { pool: self, connections, borrower };
             match self.open(idle, is_additional, stop, end) {
-                Ok(connection) => return Ok(Turn::Own(Loan { connection, permit })),
+                Ok(connection) => return Ok(WaitOutcome::Served(Loan { connection, permit })),
                 // There is no other connection to wait for, or no time to wait.
                 Err(error) if !is_additional || Instant::now() >= end => return Err(error),
                 // The server may be at `maxclients`, while the open connections work. So wait in line again for one of them.
@@ -216,20 +217,20 @@ impl ConnectionPool {
         stop: &StopSignal,
         end: Instant,
         mut offers: Option<(&Request, &CallBounds)>,
-    ) -> Option<Turn<MutexGuard<'a, Connections>>> {
+    ) -> Option<WaitOutcome<MutexGuard<'a, Connections>>> {
         let mut state = locked(connections);
         let id = thread::current().id();
         state.waiting.push_back(Caller { thread: thread::current(), borrow_limit, call: None });
         let mut awaited = None;
         loop {
             let Some(position) = state.waiting.iter().position(|caller| caller.thread.id() == id) else {
-                return awaited.map(Turn::Shared);
+                return awaited.map(WaitOutcome::Taken);
             };
             let is_next = state.next_caller().is_some_and(|next| next.id() == id);
             let left = end.saturating_duration_since(Instant::now());
             if is_next || left.is_zero() || stop.is_set() {
                 state.waiting.remove(position);
-                return is_next.then_some(Turn::Own(state));
+                return is_next.then_some(WaitOutcome::Served(state));
             }
 
             // The request is copied only now, since most callers need not wait.

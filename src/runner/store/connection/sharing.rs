@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::thread::{self, Thread};
+use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
@@ -23,6 +24,8 @@ pub(super) const MOST_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug)]
 pub(super) struct CallBounds {
     pub(super) end: Instant,
+    /// How much earlier than `end` a shared round trip may time out.
+    pub(super) slack: Duration,
     pub(super) stop: Arc<StopSignal>,
     /// The only generation in which it may be sent.
     pub(super) generation: Option<Generation>,
@@ -31,7 +34,8 @@ pub(super) struct CallBounds {
 impl CallBounds {
     /// Whether a round trip within these bounds also keeps `other`.
     pub(super) fn keeps(&self, other: &Self) -> bool {
-        self.end <= other.end && Arc::ptr_eq(&self.stop, &other.stop) && self.generation == other.generation
+        let is_in_time = self.end <= other.end && other.end <= self.end + other.slack;
+        is_in_time && Arc::ptr_eq(&self.stop, &other.stop) && self.generation == other.generation
     }
 }
 
@@ -78,8 +82,6 @@ impl AwaitedResponse {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use redis::{Value, cmd};
     use servers::{CAP, Proxy, Server, wait_until};
 
@@ -139,11 +141,12 @@ mod tests {
     #[test]
     fn a_round_trip_takes_no_call_whose_bounds_it_would_break() {
         let now = Instant::now();
-        let own = CallBounds { end: now + CAP, stop: Arc::default(), generation: Some(1) };
+        let own = CallBounds { end: now + CAP, slack: CAP / 4, stop: Arc::default(), generation: Some(1) };
         assert!(own.keeps(&own));
         assert!(own.keeps(&CallBounds { end: own.end + Duration::from_secs(1), ..own.clone() }));
 
         assert!(!own.keeps(&CallBounds { end: now, ..own.clone() }));
+        assert!(!own.keeps(&CallBounds { end: own.end + CAP / 2, ..own.clone() }));
         assert!(!own.keeps(&CallBounds { stop: Arc::default(), ..own.clone() }));
         assert!(!own.keeps(&CallBounds { generation: Some(2), ..own.clone() }));
         assert!(!own.keeps(&CallBounds { generation: None, ..own.clone() }));

@@ -23,10 +23,11 @@ use serde_json::json;
 
 use super::backlog::backlog_arguments;
 use super::stored_history::StoredHistory;
+use crate::redis::Request;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{HistorySpan, OutcomeReport, QueueHistory, RunReport, TaskInfo, TaskState};
 use crate::runner::store::reply::{malformed, time_and_hash};
-use crate::runner::store::{ChoreError, ChoreFence, Script, Session, script};
+use crate::runner::store::{BoundedConnection, ChoreError, ChoreFence, QueueStore, Script, Session, script};
 
 const RECORD_RUNS: Script = script!("stats/record_runs");
 const SAMPLE_DEPTH: Script = script!("stats/sample_depth");
@@ -45,27 +46,41 @@ pub(crate) struct HistoryStore<'a> {
     pub(in crate::runner::store) session: Session<'a>,
 }
 
-impl HistoryStore<'_> {
-    /// Adds the runs that have ended, by the name of their task, and replaces the host's runs in progress.
-    pub(crate) fn record_runs(
-        &mut self,
-        ended: &[(&str, EndedRuns)],
-        host: &str,
-        running: &[RunReport],
-    ) -> Result<(), Error> {
-        let key = self.session.keys.history();
+/// What a host adds to the history of one queue.
+pub(crate) struct HistoryUpdate<'a> {
+    pub(crate) queue: &'a QueueStore,
+    /// The runs that have ended, by the name of their task.
+    pub(crate) ended: Vec<(&'a str, EndedRuns)>,
+    /// These replace the host's runs in progress.
+    pub(crate) running: Vec<RunReport>,
+}
+
+/// Updates the histories of several queues together. It tries all, and returns the first error.
+pub(crate) fn update_histories(
+    connection: &mut BoundedConnection,
+    host: &str,
+    updates: &[HistoryUpdate<'_>],
+) -> Result<(), Error> {
+    let request = |HistoryUpdate { queue, ended, running }: &HistoryUpdate<'_>| {
+        let key = queue.keys.history();
         let mut eval = RECORD_RUNS.eval(&[&key]);
         eval.arg(host).arg(json!(running).to_string());
         for (task, runs) in ended {
             eval.arg(task).arg(&runs.counts).arg(runs.longest).arg(json!(runs.outcomes).to_string());
         }
+        Request::one(&key, &eval)
+    };
 
-        self.session
-            .send(&key, &eval)
-            .map_err(|error| Error::call(format!("add runs to the history in {key:?}"), error))?;
-        Ok(())
+    let replies = connection.send_each(&Vec::from_iter(updates.iter().map(request)));
+    for (update, reply) in updates.iter().zip(replies.into_iter().flatten()) {
+        reply.map_err(|error| {
+            Error::call(format!("add runs to the history in {:?}", update.queue.keys.history()), error)
+        })?;
     }
+    Ok(())
+}
 
+impl HistoryStore<'_> {
     pub(crate) fn over(&mut self, span: HistorySpan) -> Result<QueueHistory, Error> {
         Ok(self.read()?.over(span))
     }

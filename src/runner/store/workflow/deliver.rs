@@ -6,13 +6,13 @@
 //! An *outbox* holds what a script of the source queue could not write itself. A *unique* task has to take a lock before it
 //! is enqueued. A queue's runners *register* its options in Redis, such as which tasks' results are kept.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
 
 use super::message::{Delivery, Locking, OutboxMessage};
-use super::order::Run;
+use super::order::MessageRun;
 use super::outbox::OutboxStore;
 use crate::base::{log, millis};
 use crate::redis::{CallError, Request};
@@ -21,7 +21,7 @@ use crate::runner::model::UniqueLock;
 use crate::runner::settings::Queue;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::LockRequest;
-use crate::runner::store::reply::{list, text};
+use crate::runner::store::reply::text;
 use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::{QueueStore, Registry, Script, Session, script};
 
@@ -60,7 +60,7 @@ impl OutboxStore<'_> {
     /// runners have registered. Messages for an invalid queue name are dropped.
     pub(super) fn deliver(
         &mut self,
-        runs: &[Run<'_>],
+        runs: &[MessageRun<'_>],
         locking: Locking,
         targets: &mut HashMap<String, QueueStore>,
     ) -> Vec<Result<Delivery, Error>> {
@@ -68,21 +68,21 @@ impl OutboxStore<'_> {
         self.look_up_targets(runs, targets);
         let cancelled = self.cancelled_at_source(runs);
 
-        // Each run's outcome. That of a run in `requests` is replaced once the reply is known.
-        let mut deliveries = Vec::new();
+        // Each run's outcome. That of a run in `requests` comes with its reply.
+        let mut deliveries = BTreeMap::new();
         let mut requests = Vec::new();
         let mut positions = Vec::new();
         for (position, run) in runs.iter().enumerate() {
             let Ok(with_defaults) = source.sibling(&Queue::named(&run[0].queue)) else {
                 // A batch's id contains its queue's name. Clients check the names, so another program has written this one.
                 log::warn!("a task in queue {:?} named the invalid batch {:?}", source.name, run[0].batch);
-                deliveries.push(Ok(Delivery::Done));
+                deliveries.insert(position, Ok(Delivery::Done));
                 continue;
             };
             let cancelled = match &cancelled {
                 Ok(ids) => ids.as_slice(),
                 Err(error) if has_members_for_another_queue(source, run) => {
-                    deliveries.push(Err(error.clone()));
+                    deliveries.insert(position, Err(error.clone()));
                     continue;
                 }
                 Err(_) => &[],
@@ -92,30 +92,28 @@ impl OutboxStore<'_> {
             let mut recipient = Recipient { session: self.session.for_queue(target), source, cancelled };
             match &run[0].lock {
                 Some((lock, lasts)) if locking == Locking::OneByOne => {
-                    deliveries.push(recipient.receive_unique(run[0], lock, *lasts))
+                    deliveries.insert(position, recipient.receive_unique(run[0], lock, *lasts));
                 }
                 _ => {
                     requests.push(Request::one(&target.keys.stream, &recipient.command_for(run)));
                     positions.push(position);
-                    deliveries.push(Ok(Delivery::Done));
                 }
             }
         }
 
         for (position, mut replies) in positions.into_iter().zip(self.session.connection.send_each(&requests))
         {
-            match replies.swap_remove(0) {
-                // Only a script that has taken locks replies with a list.
-                Ok(reply) => {
-                    for name in list(reply).unwrap_or_default() {
-                        log_duplicate(text(&name).unwrap_or_default());
-                    }
+            let reply = replies.swap_remove(0);
+            // Only a script that has taken locks replies with a list.
+            if let Ok(Value::Array(duplicates)) = &reply {
+                for name in duplicates {
+                    log_duplicate(text(name).unwrap_or_default());
                 }
-                Err(error) => deliveries[position] = Err(error),
             }
+            deliveries.insert(position, reply.map(|_| Delivery::Done));
         }
 
-        let explain = |(run, delivery): (&Run<'_>, Result<Delivery, CallError>)| {
+        let explain = |(run, delivery): (&MessageRun<'_>, Result<Delivery, CallError>)| {
             let (from, to) = (&source.name, &run[0].queue);
             delivery.map_err(|error| {
                 Error::call(
@@ -124,27 +122,28 @@ impl OutboxStore<'_> {
                 )
             })
         };
-        runs.iter().zip(deliveries).map(explain).collect()
+        runs.iter().zip(deliveries.into_values()).map(explain).collect()
     }
 
     /// Adds the targets of these runs to `targets`, with the options that their runners have registered.
     ///
     /// Delivering a task or a cancellation can end a task, whose result may have to be kept. Only those options tell that. A count
     /// does not depend on them.
-    fn look_up_targets(&mut self, runs: &[Run<'_>], targets: &mut HashMap<String, QueueStore>) {
+    fn look_up_targets(&mut self, runs: &[MessageRun<'_>], targets: &mut HashMap<String, QueueStore>) {
         let source = self.session.store;
-        let is_unknown = |run: &&Run<'_>| {
+        let is_unknown = |run: &&MessageRun<'_>| {
             !targets.contains_key(&run[0].queue) && !run.iter().all(|message| message.is_count())
         };
-        let is_valid = |run: &&Run<'_>| source.sibling(&Queue::named(&run[0].queue)).is_ok();
+        let is_valid = |run: &&MessageRun<'_>| source.sibling(&Queue::named(&run[0].queue)).is_ok();
         let unknown = Vec::from_iter(runs.iter().filter(is_unknown).filter(is_valid));
         if unknown.is_empty() {
             return;
         }
 
         // A queue is registered before it gets tasks, so that a cancellation finds it even if no runner serves it.
-        let gets_tasks =
-            |run: &&&Run<'_>| *run[0].queue != *source.name && run.iter().any(|message| message.is_task());
+        let gets_tasks = |run: &&&MessageRun<'_>| {
+            *run[0].queue != *source.name && run.iter().any(|message| message.is_task())
+        };
         let names = Vec::from_iter(unknown.iter().filter(gets_tasks).map(|run| &*run[0].queue));
         let limit = self.session.call_limit();
         let mut registry = Registry::default();
@@ -163,7 +162,7 @@ impl OutboxStore<'_> {
     }
 
     /// The tasks and batches that this queue knows to be cancelled, if a target may need that: it may not have heard of them yet.
-    fn cancelled_at_source(&mut self, runs: &[Run<'_>]) -> Result<Vec<String>, CallError> {
+    fn cancelled_at_source(&mut self, runs: &[MessageRun<'_>]) -> Result<Vec<String>, CallError> {
         if !runs.iter().any(|run| has_members_for_another_queue(self.session.store, run)) {
             return Ok(Vec::new());
         }

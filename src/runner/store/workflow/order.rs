@@ -16,10 +16,10 @@ use super::message::{Locking, OutboxMessage};
 const MAX_LOCKING_TASKS: usize = 200;
 
 /// Messages for one target, in order, that one call delivers: at least one.
-pub(super) type Run<'a> = Vec<&'a OutboxMessage>;
+pub(super) type MessageRun<'a> = Vec<&'a OutboxMessage>;
 
 /// Removes the runs of the next round from `messages`, and returns them. The oldest message is always among them.
-pub(super) fn next_round<'a>(messages: &mut Vec<&'a OutboxMessage>, locking: Locking) -> Vec<Run<'a>> {
+pub(super) fn next_round<'a>(messages: &mut Vec<&'a OutboxMessage>, locking: Locking) -> Vec<MessageRun<'a>> {
     let mut runs = Vec::<GrowingRun<'a>>::new();
     let mut position_by_target = HashMap::new();
     // The batches that have a count among the messages so far, with the queue that it goes to.
@@ -52,7 +52,7 @@ pub(super) fn next_round<'a>(messages: &mut Vec<&'a OutboxMessage>, locking: Loc
 
 #[derive(Default)]
 struct GrowingRun<'a> {
-    messages: Run<'a>,
+    messages: MessageRun<'a>,
     has_lock: bool,
     has_other_than_tasks: bool,
     /// A message for its target has to wait, and so do all later ones.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::base::millis;
 use crate::runner::error::Error;
 use crate::runner::model::RunReport;
-use crate::runner::store::{BoundedConnection, EndedRuns};
+use crate::runner::store::{BoundedConnection, EndedRuns, HistoryUpdate, update_histories};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
@@ -32,18 +32,16 @@ pub(crate) fn record_runs(instance: &Instance, connection: &mut BoundedConnectio
         }
     }
 
-    let mut reports = Vec::new();
+    let mut updates = Vec::new();
     for (queue, ended) in instance.queues.iter().zip(ended) {
         let running = long_runs(instance, queue);
         // If the last report listed runs in progress, even an empty report must be sent, to clear them.
         let had_running = queue.upkeep.swap_reported_runs(!running.is_empty());
         if !ended.is_empty() || !running.is_empty() || had_running {
-            reports.push((queue, ended, running));
+            updates.push(HistoryUpdate { queue: &queue.store, ended, running });
         }
     }
-    Result::from_iter(connection.call_each(&reports, |(queue, ended, running), connection| {
-        queue.store.session(connection).history().record_runs(ended, &instance.host, running)
-    }))
+    update_histories(connection, &instance.host, &updates)
 }
 
 /// A queue's runs that have been in progress for at least [`LONG_RUN`]: at most `MAX_REPORTED`, the oldest first.

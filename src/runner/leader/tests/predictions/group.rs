@@ -11,7 +11,7 @@ use super::super::{
 };
 use super::{FLOOD, Plan, Run};
 use crate::runner::model::OutcomeReport;
-use crate::runner::store::{EndedRuns, InstanceReport, registration};
+use crate::runner::store::{EndedRuns, HistoryUpdate, InstanceReport, registration, update_histories};
 
 /// How often an instance reports to a queue's history, and to the group's timings.
 pub(super) const RECORD_EVERY: u64 = 3000;
@@ -189,12 +189,9 @@ impl Group {
 
     fn record(&mut self, queue: &QueueStore, runs: u64, total: u64) {
         let counts = [runs, 0, runs, total * 1000, 0];
-        let ended = [("job", EndedRuns { counts, longest: 0, outcomes: OutcomeReport::default() })];
-        queue
-            .session(&mut self.leader.connection)
-            .history()
-            .record_runs(&ended, "host", &[])
-            .expect("a reply");
+        let ended = vec![("job", EndedRuns { counts, longest: 0, outcomes: OutcomeReport::default() })];
+        let update = HistoryUpdate { queue, ended, running: Vec::new() };
+        update_histories(&mut self.leader.connection, "host", &[update]).expect("a reply");
     }
 
     fn add_timings(&mut self, runs: u64, total: u64) {
