@@ -34,7 +34,7 @@ shards       7  shards while processes join, stop, freeze, die and are cut off
 monitoring   2  what proxies, Prometheus and other programs see; needs haproxy and prometheus, but for --short
 problems    25  what `taskrunner problems` says about an ordinary month, a busy system with rolling deploys, and a blocked one
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
-cron         7  `taskrunner cron` with 50 jobs on three machines that are killed, broken, reloaded and rolled back
+cron        11  `taskrunner cron` on machines that are killed, broken, reloaded and rolled back, and 1,000 runs that race its checks
 every        7  `every` has one success in each period, through kills, deploys, failures and wrong clocks; installs faketime
 logins       7  `every` and tasks while tokens expire, with and without `valid_for`, on one server, on Sentinel and on a cluster
 lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can

@@ -11,8 +11,10 @@
 
 mod background;
 mod capture;
+mod command_watch;
 mod descendants;
 mod detached;
+mod detached_status;
 mod executor;
 mod exit;
 mod exit_trap;

@@ -5,6 +5,9 @@
 
 #![allow(clippy::print_stderr, reason = "the test prints its measurements")]
 
+#[cfg(target_os = "linux")]
+mod keeper_check;
+
 use std::collections::BTreeSet;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};

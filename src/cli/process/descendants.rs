@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, wait};
+use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, test_kill_process, wait};
 
 /// How long to wait between two attempts to kill what is left.
 pub(crate) const KILL_INTERVAL: Duration = Duration::from_millis(2);
@@ -69,6 +69,15 @@ pub(crate) fn has_background(except: Option<Pid>) -> bool {
     let own = session(getpid());
     // One look can miss a process that is being adopted.
     (0..2).any(|_| all_but(except).into_iter().any(|pid| session(pid) == own && !is_zombie(pid)))
+}
+
+/// Whether a process below this one has a child that has not ended. A process that `/proc` hides may be one.
+pub(crate) fn has_running_child(parent: Pid) -> bool {
+    let is_child = |pid: Pid| match stat(pid.as_raw_nonzero().get()).get(PARENT) {
+        Some(found) => *found == parent.as_raw_nonzero().to_string(),
+        None => test_kill_process(pid) != Err(Errno::SRCH),
+    };
+    running_but(Some(parent)).into_iter().any(is_child)
 }
 
 /// The children of a process, as the kernel lists them for each of its threads. `None` if there is no such list.

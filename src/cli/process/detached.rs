@@ -10,7 +10,7 @@
 use std::collections::HashSet;
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, PipeReader, PipeWriter};
+use std::io::{self, PipeReader, PipeWriter, Write};
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,7 +20,9 @@ use rustix::io::ioctl_fionread;
 use rustix::process::Pid;
 use signal_hook::consts::{SIGTERM, SIGURG};
 
+use super::command_watch::CommandWatch;
 use super::descendants;
+use super::detached_status::DetachedStatus;
 use super::exit_trap::{self, ExitTrap};
 use crate::base::Instant;
 
@@ -30,6 +32,10 @@ pub(crate) const SHORTEST_TRAP_TIME: Duration = Duration::from_millis(400);
 const TRAP_PART: u32 = 5;
 /// How long a service manager may take to signal the keeper after it has signalled the shell.
 const SIGNAL_SPREAD: Duration = Duration::from_millis(100);
+/// How long a command that ignores a signal from outside may take to end. It may have sent that signal itself, as it exits.
+const EXIT_AFTER_SIGNAL: Duration = Duration::from_secs(1);
+/// Tells a held shell that its command has ended. Each further signal makes it read another line.
+const COMMAND_HAS_ENDED: &[u8] = &[b'\n'; 64];
 /// How often to note which processes would handle a stop.
 const IDLE_CHECK: Duration = Duration::from_secs(1);
 /// How often to check whether they have ended. Only their own parents are notified of that.
@@ -38,6 +44,8 @@ const STOP_CHECK: Duration = Duration::from_millis(25);
 /// The keeper's link to the shell. The shell opens the pipes through `/proc`, so the job inherits none of them.
 pub(crate) struct ShellLink {
     pub(super) exit_trap: ExitTrap,
+    pub(super) status: DetachedStatus,
+    pub(super) watch: CommandWatch,
     has_detached: Arc<AtomicBool>,
     /// The shell saves its traps here and reads them back. It later writes a line to say that it has got a stop signal.
     notes: PipeReader,
@@ -47,8 +55,8 @@ pub(crate) struct ShellLink {
     grace: Duration,
     /// Whether the keeper has got SIGTERM, as when a service manager signals all processes.
     is_keeper_signalled: Arc<AtomicBool>,
-    /// When the shell was found to have got a signal without a stop.
-    shell_signalled_at: Option<Instant>,
+    /// When a signal from outside was first noticed.
+    signalled_at: Option<Instant>,
     /// The processes that did not ignore SIGTERM before the stop. Many ignore it once their handler has begun.
     awaited: HashSet<Pid>,
     /// Set once a stop has begun.
@@ -65,13 +73,15 @@ impl ShellLink {
         let (gate, hold) = io::pipe()?;
         Ok(Self {
             exit_trap: ExitTrap::open()?,
+            status: DetachedStatus::open()?,
+            watch: CommandWatch::open()?,
             has_detached,
             notes,
             gate,
             hold: Some(hold),
             grace,
             is_keeper_signalled,
-            shell_signalled_at: None,
+            signalled_at: None,
             awaited: HashSet::new(),
             release_by: None,
         })
@@ -82,6 +92,9 @@ impl ShellLink {
     /// - If the `&` was in a comment after all, a failure stays the shell's own.
     /// - The line's own traps take precedence. They go through a pipe, because dash lists none in a command substitution.
     /// - A shell that cannot reach the pipes, as on macOS, uses a temporary file and is not held.
+    /// - bash [avoids `wait`](super::command_watch) while the command runs, unless the line has its own trap for a stop signal.
+    /// - The handler waits again if the command has ended. If the shell has forgotten the status, the first `wait` counts.
+    /// - Once the status is reported, the handler does nothing, so that the `EXIT` trap goes on.
     /// - SIGURG is ignored by default, so it does no harm if a wrapper stands between the keeper and the shell.
     pub(crate) fn append_to(&self, line: &mut OsString) {
         // This differs from our process id if `/proc` belongs to another namespace.
@@ -89,22 +102,52 @@ impl ShellLink {
         let keeper = keeper.display();
         let notes = format!("/proc/{keeper}/fd/{}", self.notes.as_raw_fd());
         let gate = format!("/proc/{keeper}/fd/{}", self.gate.as_raw_fd());
+        let status = format!("/proc/{keeper}/fd/{}", self.status.descriptor());
+        let watch = format!("/proc/{keeper}/fd/{}", self.watch.descriptor());
+        // Matches such a trap in bash's list, but not the empty text of a signal that is ignored.
+        let own_stop_trap = ["INT", "QUIT", "TERM"]
+            .map(|name| format!(r#"*[!\']"' {name}"* | *[!\']"' SIG{name}"*"#))
+            .join(" | ");
         let watch_exit_trap =
             exit_trap::script(&format!("/proc/{keeper}/fd/{}", self.exit_trap.descriptor()));
 
         line.push(format!(
             r#"
 (exit $?) && {{
+    taskrunner_status= taskrunner_watch=
+    taskrunner_report() {{ return "$2"; }}
     if [ "$PPID" = "{keeper}" ] && [ -w {notes} ]; then
+        command -p echo "pid $!" >>{status}
+        taskrunner_report() {{
+            taskrunner_status=$2
+            command -p echo "$1 $2" >>{status}
+            kill -s URG $PPID
+            return "$2"
+        }}
+        case ${{BASH_VERSION:+bash$(trap)}} in
+            '' | {own_stop_trap}) ;;
+            *) taskrunner_watch={watch}
+        esac
         trap >>{notes}
-        trap 'echo >>{notes}; kill -s URG $PPID; read -r taskrunner_gate <{gate} || :; exit 0' INT QUIT TERM
+        trap 'taskrunner_first_wait=$?
+            if [ -z "$taskrunner_status" ]; then
+                echo >>{notes}; kill -s URG $PPID
+                if read -r taskrunner_gate <{gate}; then
+                    wait $! 2>/dev/null && taskrunner_wait=0 || taskrunner_wait=$?
+                    case $taskrunner_wait in 127 | -1) taskrunner_wait=$taskrunner_first_wait; esac
+                    taskrunner_report signalled "$taskrunner_wait" || :
+                fi
+                exit 0
+            fi' INT QUIT TERM
         . {notes}
         {watch_exit_trap}
     elif own_traps=$(command -p mktemp 2>/dev/null); then
         trap >>"$own_traps" && trap 'exit 0' INT QUIT TERM && . "$own_traps"
         command -p rm -f "$own_traps"
     fi
-    kill -s URG $PPID; wait $!
+    kill -s URG $PPID
+    [ -z "$taskrunner_watch" ] || read -r taskrunner_gate <"$taskrunner_watch" || :
+    wait $! && taskrunner_report waited 0 || taskrunner_report waited "$?"
 }}"#
         ));
     }
@@ -112,6 +155,13 @@ impl ShellLink {
     /// Whether the shell has reached the end of its line.
     pub(crate) fn has_detached(&self) -> bool {
         self.has_detached.load(Ordering::SeqCst)
+    }
+
+    /// Whether the detached command is known to have ended, so that the shell is ending by itself.
+    pub(crate) fn has_command_ended(&mut self, shell: Pid) -> bool {
+        // The shell reports before it starts its trap's processes, so the report is read after the look at them.
+        self.status.pid().is_some()
+            && (!descendants::has_running_child(shell) || self.status.observation().is_some())
     }
 
     /// Call this before the keeper signals the processes.
@@ -127,24 +177,41 @@ impl ShellLink {
     }
 
     /// Releases the shell if that is due. A stop holds it until `latest` at most. Returns when to call this again.
-    pub(crate) fn advance(&mut self, shell: Pid, latest: Instant) -> Instant {
+    ///
+    /// With `wants_status`, the released shell still reports the status of a command that has ended.
+    pub(crate) fn advance(&mut self, shell: Pid, latest: Instant, wants_status: bool) -> Instant {
         if self.hold.is_none() {
             return Instant::NEVER;
         }
+        self.watch.advance(self.status.pid());
         self.note_processes(shell);
 
         let now = Instant::now();
-        let release_at = match self.release_by {
-            Some(_) if self.awaited.is_disjoint(&descendants::running_but(Some(shell))) => now,
-            Some(limit) => limit.min(latest),
+        let release_at = match self.release_by.map(|limit| limit.min(latest)) {
+            Some(limit) if !self.awaited.is_disjoint(&descendants::running_but(Some(shell))) => limit,
+            Some(limit) if wants_status && !self.has_command_ended(shell) => {
+                limit.min(*self.signalled_at.get_or_insert(now) + EXIT_AFTER_SIGNAL)
+            }
+            Some(_) => now,
             // A signal for the shell alone, such as a watchdog's `kill $$`, ends no other process.
-            None if self.is_shell_signalled() => *self.shell_signalled_at.get_or_insert(now) + SIGNAL_SPREAD,
+            None if self.is_shell_signalled() => *self.signalled_at.get_or_insert(now) + SIGNAL_SPREAD,
             None => return now + IDLE_CHECK,
         };
         if now >= release_at {
-            self.hold = None;
+            self.release(shell, wants_status);
         }
         release_at.min(now + STOP_CHECK)
+    }
+
+    fn release(&mut self, shell: Pid, wants_status: bool) {
+        self.watch.end();
+        if let Some(mut hold) = self.hold.take()
+            && wants_status
+            && self.has_command_ended(shell)
+        {
+            // The pipe is empty and this process holds its other end, so the write neither blocks nor fails.
+            hold.write_all(COMMAND_HAS_ENDED).ok();
+        }
     }
 
     fn is_shell_signalled(&self) -> bool {

@@ -1,5 +1,7 @@
 //! The second process of `run`: the command's parent. It stops the command in time, whatever happens to the supervisor.
 
+pub(super) mod verdict;
+
 use std::io::{self, Read};
 use std::os::fd::AsFd;
 use std::os::unix::net::UnixStream;
@@ -14,6 +16,7 @@ use rustix::process::{
 use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG};
 use signal_hook::low_level::{pipe, signal_name};
 
+use self::verdict::{Observation, Verdict};
 use super::descendants::{self, Children, KILL_INTERVAL};
 use super::detached::{SHORTEST_TRAP_TIME, ShellLink};
 use super::link::SupervisorLink;
@@ -75,18 +78,15 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         timer,
         has_terminal: terminal::exists(),
         command: launch::start(&command, input)?,
-        status: None,
+        verdict: Verdict::default(),
         shell,
-        waiting_shell: None,
         deadline,
         stage: Stage::Running,
-        cause: Cause::Exit,
         signalled: Vec::new(),
         terminated: Vec::new(),
     };
     keeper.run()?;
-    // No child is left, so the command was reaped and `status` is set.
-    Ok(Report::Ended { status: keeper.status.unwrap_or_default(), cause: keeper.cause })
+    Ok(keeper.verdict.report())
 }
 
 struct Keeper<'a> {
@@ -97,16 +97,11 @@ struct Keeper<'a> {
     timer: Timer,
     has_terminal: bool,
     command: Pid,
-    /// Set once the command is reaped or has detached its last command. From then on, its id may belong to another process.
-    status: Option<ExitStatus>,
+    verdict: Verdict,
     shell: Option<ShellLink>,
-    /// The command, while it only waits for its [detached](super::detached) command, the one before a crontab line's final
-    /// `&`. It does not count as a leftover process.
-    waiting_shell: Option<Pid>,
     /// When all processes must have ended, unless a later deadline arrives.
     deadline: Instant,
     stage: Stage,
-    cause: Cause,
     /// The stop signals sent so far, each with its process group.
     signalled: Vec<(Pid, Signal)>,
     /// The processes that got SIGTERM individually.
@@ -165,7 +160,7 @@ impl Keeper<'_> {
             Stage::Lingering { until } => self.advance_lingering(now, until),
             Stage::Stopping { until } => self.advance_stopping(now, until),
             Stage::Killing => {
-                kill_all(self.status.is_none().then_some(self.command));
+                kill_all(self.verdict.status().is_none().then_some(self.command));
                 StageOutcome::SleepUntil(now + KILL_INTERVAL)
             }
         }
@@ -173,10 +168,21 @@ impl Keeper<'_> {
 
     /// Holds or releases a waiting shell. Returns when to call this again.
     fn advance_shell(&mut self) -> Instant {
-        let (Some(shell), Some(pid)) = (&mut self.shell, self.waiting_shell) else { return Instant::NEVER };
+        let (Some(pid), Some(shell)) = (self.waiting_shell(), &mut self.shell) else { return Instant::NEVER };
         // If the lease runs out, the other processes and the trap share the little time that is left.
         let trap_time = SHORTEST_TRAP_TIME.max(self.options.warning / 2);
-        shell.advance(pid, self.deadline.saturating_sub(trap_time))
+        shell.advance(pid, self.deadline.saturating_sub(trap_time), self.verdict.wants_detached_status())
+    }
+
+    /// The command, while it only waits for its [detached](super::detached) command, the one before a crontab line's final
+    /// `&`, or runs its `EXIT` trap. It does not count as a leftover process.
+    fn waiting_shell(&self) -> Option<Pid> {
+        self.verdict.is_shell_waiting().then_some(self.command)
+    }
+
+    /// Whether there is a waiting shell whose command has ended.
+    fn is_shell_ending(&mut self) -> bool {
+        self.waiting_shell().zip(self.shell.as_mut()).is_some_and(|(pid, shell)| shell.has_command_ended(pid))
     }
 
     /// When the command gets SIGTERM, unless a renewal arrives.
@@ -206,7 +212,10 @@ impl Keeper<'_> {
         }
 
         // A daemon is a process that has left our session. It is no background work, and is stopped once nothing else is left.
-        if self.options.waits_for_background && descendants::has_background(self.waiting_shell) {
+        // A shell that is ending may be between two steps of its trap. That is asked last, since its command can end meanwhile.
+        if self.options.waits_for_background
+            && (descendants::has_background(self.waiting_shell()) || self.is_shell_ending())
+        {
             self.stage = Stage::Lingering { until: now + self.options.linger };
         } else {
             self.stop_once(Cause::Linger);
@@ -219,7 +228,7 @@ impl Keeper<'_> {
         let kill_at = until.min(self.deadline);
         if now >= kill_at {
             let when = if now >= until { "after the grace period" } else { "at the lease's deadline" };
-            let names = descendants::describe_all(self.waiting_shell);
+            let names = descendants::describe_all(self.waiting_shell());
             self.supervisor.print(&format!("killing {names}, still running {when}"));
             self.stage = Stage::Killing;
             return StageOutcome::NewStage;
@@ -248,22 +257,16 @@ impl Keeper<'_> {
 
             // For a line that ends in `&`, the shell signals us and then waits for that background command. The signal
             // counts as an exit with 0. This check follows the reap, since a shell that has exited has signalled before.
-            if self.status.is_none() && self.shell.as_ref().is_some_and(ShellLink::has_detached) {
-                self.waiting_shell = Some(self.command);
+            if self.verdict.status().is_none() && self.shell.as_ref().is_some_and(ShellLink::has_detached) {
                 if self.shell.as_mut().is_some_and(|shell| shell.exit_trap.is_set()) {
                     self.supervisor.send(&Message::TrapSet);
                 }
-                self.command_ended(ExitStatus::default());
+                self.command_ended(Observation::Detached);
             }
+            self.note_detached_status();
 
             match children {
-                Children::Ended(pid, status) if pid == self.command && self.status.is_none() => {
-                    self.command_ended(ExitStatus::from_raw(status.as_raw()));
-                }
-                Children::Ended(pid, status) if Some(pid) == self.waiting_shell => {
-                    self.detached_command_ended(ExitStatus::from_raw(status.as_raw()));
-                }
-                Children::Ended(..) => {}
+                Children::Ended(pid, status) => self.child_ended(pid, ExitStatus::from_raw(status.as_raw())),
                 Children::Suspended(_, signal) if self.has_terminal && is_from_terminal(signal) => {
                     self.stop_once(Cause::Terminal);
                 }
@@ -275,7 +278,7 @@ impl Keeper<'_> {
                 Children::Alive => {
                     // Only here is it certain that the command has left processes behind, as `Exited` says.
                     let has_begun_lingering = was_running && matches!(self.stage, Stage::Lingering { .. });
-                    if has_begun_lingering && let Some(status) = self.status {
+                    if has_begun_lingering && let Some(status) = self.verdict.status() {
                         self.supervisor.send(&Message::Exited(status));
                     }
                     return Ok(true);
@@ -285,35 +288,51 @@ impl Keeper<'_> {
         }
     }
 
+    fn child_ended(&mut self, pid: Pid, status: ExitStatus) {
+        if pid == self.command && self.verdict.status().is_none() {
+            self.command_ended(Observation::Exited(status));
+        } else if Some(pid) == self.waiting_shell() {
+            if let Some(trap_status) = self.shell.as_mut().and_then(|shell| shell.exit_trap.status(status)) {
+                self.supervisor.send(&Message::TrapEnded(trap_status));
+            }
+            self.note(Observation::Exited(status));
+        } else if Some(pid) == self.shell.as_mut().and_then(|shell| shell.status.pid()) {
+            self.note(Observation::Orphaned(status));
+        }
+    }
+
     /// Lets the processes that the command has left linger. During a stop, it terminates them instead.
-    fn command_ended(&mut self, status: ExitStatus) {
-        self.status = Some(status);
+    fn command_ended(&mut self, how: Observation) {
+        self.note(how);
         match self.stage {
             Stage::Running => self.stage = Stage::Lingering { until: Instant::now() + self.options.linger },
             _ => self.terminate_the_rest(),
         }
     }
 
-    /// Reports the result of the `EXIT` trap. Also reports a failure of the command before the final `&`, unless the keeper's own
-    /// stop may have caused it.
-    ///
-    /// `status` is that of the waiting shell. If a signal has killed that shell, the command's result is unknown.
-    fn detached_command_ended(&mut self, status: ExitStatus) {
-        self.waiting_shell = None;
-        if let Some(trap_status) = self.shell.as_mut().and_then(|shell| shell.exit_trap.status(status)) {
-            self.supervisor.send(&Message::TrapEnded(trap_status));
+    /// Passes on what the waiting shell has reported. The verdict ignores a repeat.
+    fn note_detached_status(&mut self) {
+        if self.verdict.is_shell_waiting()
+            && let Some(observation) = self.shell.as_mut().and_then(|shell| shell.status.observation())
+        {
+            self.note(observation);
         }
-        if !self.is_stopping() && status.code().is_some_and(|code| code != 0) {
-            self.supervisor.send(&Message::DetachedFailed(status));
+    }
+
+    fn note(&mut self, observation: Observation) {
+        self.verdict.note(observation);
+        if let Some(failure) = self.verdict.take_failure() {
+            self.supervisor.send(&failure);
         }
     }
 
     fn obey(&mut self, order: Order) {
         match order {
             Order::Until(deadline) => self.deadline = self.deadline.max(deadline),
-            // Only to the command: its children may not handle the signal. Once `status` is set, its id may be reused.
+            // Only to the command: its children may not handle the signal. Once it has a status, its id may be reused.
             Order::Forward(signal) => {
-                if let Some(signal) = signals::from_number(signal).filter(|_| self.status.is_none()) {
+                if let Some(signal) = signals::from_number(signal).filter(|_| self.verdict.status().is_none())
+                {
                     kill_process(self.command, signal).ok();
                 }
             }
@@ -345,25 +364,36 @@ impl Keeper<'_> {
 
     /// Signals this process group and the command's own, if it has created one. The first call starts the grace period,
     /// and sets the cause.
+    ///
+    /// If only a waiting shell is left, there is nothing to stop. It gets no signal, and the grace period bounds its trap.
     fn stop(&mut self, cause: Cause, signal: Signal) {
-        if let Stage::Lingering { .. } = self.stage {
+        let has_detached_ended = self.is_shell_ending();
+        let is_shell_alone = has_detached_ended && descendants::running_but(self.waiting_shell()).is_empty();
+        self.note_detached_status();
+        self.note(Observation::Stop { cause, has_detached_ended });
+
+        if matches!(self.stage, Stage::Lingering { .. }) && !is_shell_alone {
             let advice =
                 if cause == Cause::Linger { "; make the command wait, or raise --linger" } else { "" };
-            let names = descendants::describe_all(self.waiting_shell);
+            let names = descendants::describe_all(self.waiting_shell());
             self.supervisor.print(&format!("terminating {names}, which the command left running{advice}"));
             self.supervisor.send(&Message::Leftovers(names));
         }
         if !self.is_stopping() {
-            let shortest = if self.waiting_shell.is_some() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
+            let shortest = if self.verdict.is_shell_waiting() { SHORTEST_TRAP_TIME } else { Duration::ZERO };
             self.stage = Stage::Stopping { until: Instant::now() + self.options.grace.max(shortest) };
-            self.cause = cause;
             if let Some(shell) = &mut self.shell {
                 shell.begin_stop(self.command);
             }
         }
 
+        if is_shell_alone {
+            // It may be suspended.
+            kill_process(self.command, Signal::CONT).ok();
+            return;
+        }
         self.signal_group(getpgrp(), signal);
-        if self.status.is_some() {
+        if self.verdict.status().is_some() {
             self.terminate_the_rest();
         } else if getpgid(Some(self.command)) == Ok(self.command) {
             self.signal_group(self.command, signal);
@@ -395,11 +425,12 @@ impl Keeper<'_> {
             || self.signalled.iter().any(|(to, signal)| group == Ok(*to) && !is_ignored(signal.as_raw()))
     }
 
-    /// Sleeps until then, or until a signal or an order arrives.
+    /// Sleeps until then, or until a signal or an order arrives, or the detached command ends.
     fn sleep(&mut self, until: Instant) -> io::Result<()> {
         // On Linux the timer's file becomes readable. Elsewhere there is no such file, and `poll` needs a timeout.
         let timeout = self.timer.set(until)?;
-        let files = [Some(self.signals.as_fd()), self.timer.file(), self.supervisor.file()];
+        let detached = self.waiting_shell().and(self.shell.as_ref()).and_then(|shell| shell.watch.file());
+        let files = [Some(self.signals.as_fd()), self.timer.file(), self.supervisor.file(), detached];
         let mut files: Vec<_> =
             files.into_iter().flatten().map(|file| PollFd::from_borrowed_fd(file, PollFlags::IN)).collect();
         match poll(&mut files, timeout.as_ref()) {

@@ -58,6 +58,8 @@ pub(crate) enum Message {
     Leftovers(String),
     /// The command before a crontab line's final `&` has failed by itself.
     DetachedFailed(ExitStatus),
+    /// It has failed after a signal that the keeper did not send: its own `kill 0`, or a service manager's stop.
+    DetachedFailedAfterSignal(ExitStatus),
     /// The shell that waits for that command has an `EXIT` trap. `TrapEnded` follows, unless the keeper is killed.
     TrapSet,
     TrapEnded(ExitStatus),
@@ -72,6 +74,7 @@ impl fmt::Display for Message {
             Self::Exited(status) => write!(f, "exited {}", status.into_raw()),
             Self::Leftovers(names) => write!(f, "leftovers {names}"),
             Self::DetachedFailed(status) => write!(f, "detached-failed {}", status.into_raw()),
+            Self::DetachedFailedAfterSignal(status) => write!(f, "detached-signalled {}", status.into_raw()),
             Self::TrapSet => f.write_str("trap set"),
             Self::TrapEnded(status) => write!(f, "trap {}", status.into_raw()),
             Self::Refused(reason) => write!(f, "refused {reason}"),
@@ -87,6 +90,9 @@ impl Message {
             Some(("leftovers", names)) => Some(Self::Leftovers(names.to_owned())),
             Some(("detached-failed", status)) => {
                 Some(Self::DetachedFailed(ExitStatus::from_raw(status.parse().ok()?)))
+            }
+            Some(("detached-signalled", status)) => {
+                Some(Self::DetachedFailedAfterSignal(ExitStatus::from_raw(status.parse().ok()?)))
             }
             Some(("trap", "set")) => Some(Self::TrapSet),
             Some(("trap", status)) => Some(Self::TrapEnded(ExitStatus::from_raw(status.parse().ok()?))),
@@ -177,6 +183,7 @@ mod tests {
             Message::Exited(status),
             Message::Leftovers("a, b".to_owned()),
             Message::DetachedFailed(status),
+            Message::DetachedFailedAfterSignal(status),
             Message::TrapSet,
             Message::TrapEnded(status),
             Message::Refused("no memory".to_owned()),

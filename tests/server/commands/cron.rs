@@ -16,6 +16,8 @@ mod outages;
 mod probes;
 mod round_trips;
 pub(crate) mod stale;
+#[cfg(target_os = "linux")]
+mod waiting_shell;
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -33,6 +33,8 @@ pub(super) struct Observed {
     pub(super) leftovers: Option<String>,
     /// The result of the command before a crontab line's final `&`, if that has failed by itself.
     detached_failure: Option<ExitStatus>,
+    /// Whether that failure followed a signal. Whether the signal was part of a stop is decided when the run ends.
+    is_failure_signalled: bool,
     /// Whether the waiting shell has an `EXIT` trap that has not ended.
     is_trap_pending: bool,
     /// Why the system did not start the command.
@@ -61,12 +63,16 @@ impl Observed {
             Message::Leftovers(names) => self.leftovers = Some(names),
             Message::DetachedFailed(status) => {
                 self.detached_failure = Some(status);
-                // Whether SIGTERM was part of a stop is decided when the run ends.
+                self.is_failure_signalled = status.code() == Some(CHILD_TERMINATED);
                 if let Some(background) = &invocation.background
-                    && status.code() != Some(CHILD_TERMINATED)
+                    && !self.is_failure_signalled
                 {
                     background.detached_failure.get_or_init(|| ShellExit { status, at: Instant::now() });
                 }
+            }
+            Message::DetachedFailedAfterSignal(status) => {
+                self.detached_failure = Some(status);
+                self.is_failure_signalled = true;
             }
             Message::TrapSet => self.is_trap_pending = true,
             Message::TrapEnded(status) => {
@@ -146,8 +152,7 @@ impl Observed {
     /// together with this process.
     fn own_detached_failure(&self, signals: &Signals) -> Option<ExitStatus> {
         let status = self.detached_failure?;
-        let is_part_of_stop =
-            status.code() == Some(CHILD_TERMINATED) && signals.stop_within(SIGNAL_SKEW).is_some();
+        let is_part_of_stop = self.is_failure_signalled && signals.stop_within(SIGNAL_SKEW).is_some();
         (!is_part_of_stop).then_some(status)
     }
 

@@ -1,0 +1,143 @@
+//! Decides a run's result from what the keeper has seen. It does no I/O and reads no clock.
+//!
+//! A [detached](crate::cli::process::detached) command's failure counts, unless our stop began while that command was running.
+
+#[cfg(test)]
+mod tests;
+
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
+
+use signal_hook::consts::SIGTERM;
+
+use crate::cli::process::protocol::{Cause, Message, Report};
+use crate::cli::process::signals::STOP_SIGNALS;
+
+/// A shell shows a death by a signal as this plus the signal's number.
+const SIGNAL_BASE: i32 = 128;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Observation {
+    /// The shell has reached the end of its line, and waits for the detached command. That counts as an exit with 0.
+    Detached,
+    /// The keeper has reaped the command that it started, which may be such a shell.
+    Exited(ExitStatus),
+    /// The shell's `wait` has returned this. Its `EXIT` trap comes next.
+    Waited(ExitStatus),
+    /// The same, after a stop signal has reached the shell.
+    WaitedAfterSignal(ExitStatus),
+    /// The detached command has outlived its shell, so the keeper has reaped it.
+    Orphaned(ExitStatus),
+    /// The keeper is about to stop the run. Only the first stop counts.
+    Stop { cause: Cause, has_detached_ended: bool },
+}
+
+#[derive(Default)]
+pub(super) struct Verdict {
+    status: Option<ExitStatus>,
+    is_shell_waiting: bool,
+    stop: Option<Cause>,
+    detached: DetachedResult,
+    has_sent_failure: bool,
+}
+
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+enum DetachedResult {
+    #[default]
+    Unknown,
+    Succeeded,
+    Failed(ExitStatus),
+    /// Only the supervisor knows whether that signal was part of its own stop.
+    FailedAfterSignal(ExitStatus),
+    /// Our stop may have caused its status.
+    Stopped,
+}
+
+impl Verdict {
+    pub(super) fn note(&mut self, observation: Observation) {
+        match observation {
+            Observation::Detached => {
+                self.is_shell_waiting |= self.status.is_none();
+                self.status.get_or_insert_default();
+            }
+            Observation::Exited(status) if self.is_shell_waiting => self.shell_exited(status),
+            Observation::Exited(status) => self.status = Some(status),
+            // A line's own trap for our stop signal makes `wait` return that signal, in place of the command's status.
+            Observation::Waited(status) if self.stop.is_some() && is_stop_signal(status) => {}
+            Observation::Waited(status) => self.detached_ended(status, DetachedResult::Failed),
+            Observation::WaitedAfterSignal(status) => {
+                self.detached_ended(status, DetachedResult::FailedAfterSignal);
+            }
+            // The line's own traps have run by now, and may have ended the command on purpose.
+            Observation::Orphaned(status)
+                if status.code().is_none_or(|code| code == SIGNAL_BASE + SIGTERM) => {}
+            Observation::Orphaned(status) => self.detached_ended(status, DetachedResult::FailedAfterSignal),
+            Observation::Stop { .. } if self.stop.is_some() => {}
+            Observation::Stop { cause, has_detached_ended } => {
+                self.stop = Some(cause);
+                if self.wants_detached_status() && !has_detached_ended {
+                    self.detached = DetachedResult::Stopped;
+                }
+            }
+        }
+    }
+
+    /// Set once the command is reaped or has detached. From then on, its id may belong to another process.
+    pub(super) fn status(&self) -> Option<ExitStatus> {
+        self.status
+    }
+
+    pub(super) fn is_shell_waiting(&self) -> bool {
+        self.is_shell_waiting
+    }
+
+    /// Whether the detached command's status is unknown, and would count.
+    pub(super) fn wants_detached_status(&self) -> bool {
+        self.detached == DetachedResult::Unknown
+    }
+
+    /// Returns the detached command's failure, once.
+    ///
+    /// It waits for the `EXIT` trap, so that the notification has all of the output. A stop ends that wait, since the
+    /// keeper may be killed together with the trap.
+    pub(super) fn take_failure(&mut self) -> Option<Message> {
+        if self.has_sent_failure || self.is_shell_waiting && self.stop.is_none() {
+            return None;
+        }
+        let message = match self.detached {
+            DetachedResult::Failed(status) => Message::DetachedFailed(status),
+            DetachedResult::FailedAfterSignal(status) => Message::DetachedFailedAfterSignal(status),
+            DetachedResult::Unknown | DetachedResult::Succeeded | DetachedResult::Stopped => return None,
+        };
+        self.has_sent_failure = true;
+        Some(message)
+    }
+
+    /// The last message. Call it when no child is left, so that the command has been reaped.
+    pub(super) fn report(&self) -> Report {
+        Report::Ended { status: self.status.unwrap_or_default(), cause: self.stop.unwrap_or(Cause::Exit) }
+    }
+
+    fn detached_ended(&mut self, status: ExitStatus, failed: fn(ExitStatus) -> DetachedResult) {
+        if self.wants_detached_status() {
+            self.detached = if status.success() { DetachedResult::Succeeded } else { failed(status) };
+        }
+    }
+
+    /// The shell's own failure counts too: its trap may call `exit`, and without `/proc` it reports nothing else.
+    fn shell_exited(&mut self, status: ExitStatus) {
+        self.is_shell_waiting = false;
+        let has_failed = self.stop.is_none() && status.code().is_some_and(|code| code != 0);
+        if has_failed && matches!(self.detached, DetachedResult::Unknown | DetachedResult::Succeeded) {
+            self.detached = DetachedResult::Failed(status);
+        }
+    }
+}
+
+fn is_stop_signal(status: ExitStatus) -> bool {
+    status.code().is_some_and(|code| STOP_SIGNALS.contains(&(code - SIGNAL_BASE)))
+}
+
+pub(crate) fn exit_code(code: u8) -> ExitStatus {
+    ExitStatus::from_raw(i32::from(code) << 8)
+}

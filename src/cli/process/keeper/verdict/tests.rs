@@ -1,0 +1,183 @@
+use std::collections::BTreeSet;
+
+use rand::rngs::StdRng;
+use rand::seq::{IndexedRandom, SliceRandom};
+use rand::{RngExt, SeedableRng};
+use signal_hook::consts::SIGKILL;
+
+use super::*;
+
+const TERMINATED: u8 = 143;
+
+/// What happens in a run of a line that ends in `&`. An event that is impossible at its turn is skipped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Event {
+    CommandExits,
+    ShellWaits,
+    ShellExits,
+    /// A stop signal that the keeper did not send.
+    ShellIsSignalled,
+    KeeperStops,
+}
+
+/// The processes of a run, which give the verdict only what a keeper can see.
+#[derive(Default)]
+struct World {
+    verdict: Verdict,
+    sent: Vec<Message>,
+    /// The command's status if nobody stops it, and if our stop does.
+    own_code: u8,
+    stopped_code: u8,
+    /// The shell's status if our stop reaches its trap.
+    stopped_shell: ExitStatus,
+    /// Whether the trap ends with `exit 0`.
+    hides_status: bool,
+    ended_with: Option<u8>,
+    was_command_stopped: bool,
+    is_stopping: bool,
+    is_shell_signalled: bool,
+    has_shell_waited: bool,
+    has_shell_exited: bool,
+}
+
+impl World {
+    fn random(random: &mut StdRng) -> Self {
+        let mut code = |codes: &[u8]| *codes.choose(random).expect("there are some");
+        let mut world = Self {
+            own_code: code(&[0, 0, 1, 7, 127]),
+            stopped_code: code(&[0, 1, TERMINATED]),
+            ..Self::default()
+        };
+        let shells = [exit_code(0), exit_code(1), exit_code(TERMINATED), ExitStatus::from_raw(SIGKILL)];
+        world.stopped_shell = *shells.choose(random).expect("there are some");
+        world.hides_status = random.random();
+        world.see(Observation::Detached);
+        world
+    }
+
+    fn see(&mut self, observation: Observation) {
+        self.verdict.note(observation);
+        self.sent.extend(self.verdict.take_failure());
+    }
+
+    fn apply(&mut self, event: Event) {
+        match event {
+            Event::CommandExits if self.ended_with.is_none() => {
+                let code = if self.was_command_stopped { self.stopped_code } else { self.own_code };
+                self.ended_with = Some(code);
+                if self.has_shell_exited {
+                    self.see(Observation::Orphaned(exit_code(code)));
+                }
+            }
+            Event::ShellWaits if !self.has_shell_waited && !self.has_shell_exited => {
+                let Some(status) = self.ended_with.map(exit_code) else { return };
+                self.has_shell_waited = true;
+                self.see(match self.is_shell_signalled {
+                    true => Observation::WaitedAfterSignal(status),
+                    false => Observation::Waited(status),
+                });
+            }
+            Event::ShellExits if !self.has_shell_exited => self.exit_shell(),
+            Event::ShellIsSignalled => self.is_shell_signalled = true,
+            Event::KeeperStops => {
+                let has_detached_ended = self.ended_with.is_some();
+                self.was_command_stopped |= !has_detached_ended;
+                self.is_shell_signalled |= !has_detached_ended;
+                self.is_stopping = true;
+                self.see(Observation::Stop { cause: Cause::Order, has_detached_ended });
+            }
+            Event::CommandExits | Event::ShellWaits | Event::ShellExits => {}
+        }
+    }
+
+    /// Only a signal makes the shell leave a command that is running.
+    fn exit_shell(&mut self) {
+        if !self.has_shell_waited && (self.ended_with.is_some() || !self.is_shell_signalled) {
+            return;
+        }
+        self.has_shell_exited = true;
+        let status = match self.ended_with {
+            _ if self.is_stopping => self.stopped_shell,
+            Some(code) if !self.hides_status && !self.is_shell_signalled => exit_code(code),
+            _ => exit_code(0),
+        };
+        self.see(Observation::Exited(status));
+    }
+
+    fn failures(&self) -> Vec<Option<i32>> {
+        let code = |message: &Message| match message {
+            Message::DetachedFailed(status) | Message::DetachedFailedAfterSignal(status) => status.code(),
+            _ => None,
+        };
+        self.sent.iter().map(code).collect()
+    }
+}
+
+#[test]
+fn in_any_order_a_failure_counts_once_unless_our_stop_has_reached_the_command() {
+    use Event::*;
+    let mut orders = BTreeSet::new();
+    for seed in 0..10_000 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut world = World::random(&mut random);
+        let mut events = vec![CommandExits, ShellWaits, ShellExits];
+        events.extend([ShellIsSignalled, KeeperStops].into_iter().filter(|_| random.random_ratio(3, 4)));
+        events.shuffle(&mut random);
+
+        // What was skipped happens afterwards.
+        for event in events.iter().chain(&[CommandExits, ShellWaits, ShellExits]) {
+            world.apply(*event);
+        }
+
+        let has_failed = world.own_code != 0 && !world.was_command_stopped;
+        let expected = Vec::from_iter(has_failed.then_some(Some(i32::from(world.own_code))));
+        assert_eq!(world.failures(), expected, "seed {seed}: {events:?}");
+        let cause = if world.is_stopping { Cause::Order } else { Cause::Exit };
+        assert_eq!(world.verdict.report(), Report::Ended { status: exit_code(0), cause }, "seed {seed}");
+        orders.insert(events);
+    }
+    // The permutations of three events, of four in two ways, and of all five.
+    assert_eq!(orders.len(), 6 + 2 * 24 + 120);
+}
+
+fn failure_after(observations: &[Observation]) -> Option<Message> {
+    let mut verdict = Verdict::default();
+    for observation in [Observation::Detached].iter().chain(observations) {
+        verdict.note(*observation);
+    }
+    verdict.take_failure()
+}
+
+#[test]
+fn a_failure_waits_for_the_trap_but_not_beyond_a_stop() {
+    let failed = Observation::Waited(exit_code(7));
+    let stop = Observation::Stop { cause: Cause::Order, has_detached_ended: true };
+    assert_eq!(failure_after(&[failed]), None);
+    assert_eq!(failure_after(&[failed, stop]), Some(Message::DetachedFailed(exit_code(7))));
+}
+
+#[test]
+fn a_shell_that_reports_nothing_is_judged_by_its_own_status() {
+    let exited = Observation::Exited(exit_code(7));
+    assert_eq!(failure_after(&[exited]), Some(Message::DetachedFailed(exit_code(7))));
+}
+
+#[test]
+fn what_a_lines_own_trap_does_with_a_signal_is_no_failure() {
+    let stop = Observation::Stop { cause: Cause::Order, has_detached_ended: true };
+    assert_eq!(failure_after(&[stop, Observation::Waited(exit_code(TERMINATED))]), None);
+    for killed in [ExitStatus::from_raw(SIGTERM), exit_code(TERMINATED)] {
+        assert_eq!(failure_after(&[Observation::Exited(exit_code(0)), Observation::Orphaned(killed)]), None);
+    }
+}
+
+#[test]
+fn a_command_that_does_not_detach_has_its_own_status_and_the_first_cause() {
+    let mut verdict = Verdict::default();
+    for cause in [Cause::Deadline, Cause::Order] {
+        verdict.note(Observation::Stop { cause, has_detached_ended: false });
+    }
+    verdict.note(Observation::Exited(exit_code(7)));
+    assert_eq!(verdict.take_failure(), None);
+    assert_eq!(verdict.report(), Report::Ended { status: exit_code(7), cause: Cause::Deadline });
+}

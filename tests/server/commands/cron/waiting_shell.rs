@@ -1,0 +1,238 @@
+//! The shell that waits for the command before a line's final `&`. Only a stop that has reached that command excuses its failure.
+
+use harness::electors::side_by_side;
+use harness::process::freeze;
+use rustix::process::{Pid, getpgid, kill_process, kill_process_group};
+use taskrunner::election::RunOutcome::{Failed, Succeeded};
+
+use super::background::NOTIFY;
+use super::*;
+
+const SHELLS: [&str; 2] = ["dash", "bash"];
+/// The keeper looks for background processes every 3 s.
+const PAST_THE_CHECK: Duration = Duration::from_secs(4);
+const SEVEN: &str = "exit status 7 from the command before the final &";
+/// Its shell pauses between two steps.
+const PAUSING_TRAP: &str = "mkdir lock; trap 'kill -STOP $$; sleep 0.1; rmdir lock' EXIT";
+
+/// A run whose shell is waiting for `job.sh`.
+struct WaitingRun {
+    job: JobFixture,
+    machine: Process,
+    shell: Pid,
+}
+
+impl WaitingRun {
+    /// The line begins with `setup`. The script has the same shell.
+    fn start(shell: &str, setup: &str, script: &str) -> Self {
+        let job = JobFixture::new(Mode::Cron, "", script);
+        let line = format!("echo $$ > shell; {setup}; {shell} job.sh &");
+        let crontab = job.fleet.read("crontab").replace("sh job.sh", &line);
+        job.fleet.write("crontab", &format!("SHELL=/bin/{shell}\n{crontab}"));
+        let machine = job.lead(&[&NOTIFY[..], &["--grace", "1h"]].concat());
+        job.control("run");
+
+        let pid = job.fleet.wait_for_lines("shell", 1)[0].parse().ok().and_then(Pid::from_raw);
+        let run = Self { job, machine, shell: pid.expect("a process id") };
+        // The shell traps SIGQUIT at the end of its line, and then sleeps only to wait for its command.
+        wait_until(|| {
+            let caught = u64::from_str_radix(&run.shell_field("SigCgt"), 16).expect("a mask");
+            caught >> (Signal::QUIT.as_raw() - 1) & 1 == 1 && run.shell_field("State").starts_with('S')
+        });
+        run
+    }
+
+    fn shell_field(&self, name: &str) -> String {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.shell)).unwrap_or_default();
+        let value = status.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(":\t"));
+        value.unwrap_or_default().to_owned()
+    }
+
+    fn go(&self) {
+        self.job.fleet.write("go", "");
+    }
+
+    /// Returns when the script has ended, and its shell has not seen that.
+    fn end_script_behind_paused_shell(&self) {
+        freeze(self.shell.as_raw_pid().unsigned_abs());
+        self.go();
+        let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.shell));
+        let stat = format!("/proc/{}/stat", children.expect("the shell exists").trim());
+        wait_until(|| fs::read_to_string(&stat).map_or(true, |stat| stat.contains(") Z ")));
+    }
+
+    fn resume_shell_after_the_check(&self) {
+        thread::sleep(PAST_THE_CHECK);
+        // A stop would have ended it.
+        kill_process(self.shell, Signal::CONT).ok();
+    }
+
+    /// Requests a run of another command. That stops what is left of the first run, as the next due time would.
+    fn request_next_run(&self) {
+        let crontab = format!("# taskrunner: name=backup\n@every {} true\n", self.job.every);
+        self.job.fleet.write("crontab", &crontab);
+        self.machine.signal(Signal::HUP);
+        self.machine.prints("reloaded");
+        self.job.fleet.wait_for_leader(self.job.group, "first");
+        self.job.control("run");
+    }
+
+    /// The first run, once its shell has ended. A later run shows that its notification has had its chance.
+    fn result(&self) -> RunRecord {
+        wait_until(|| self.shell_field("State").is_empty());
+        self.request_next_run();
+        eventually(CAP, || {
+            let mut runs = self.job.fleet.runs(self.job.group);
+            if runs.len() > 1 { Ok(runs.remove(0)) } else { Err(runs) }
+        })
+    }
+
+    #[track_caller]
+    fn assert_failed(&self, detail: &str) {
+        let run = self.result();
+        assert_eq!((run.outcome, &*run.detail), (Failed, detail));
+        assert_eq!(self.job.fleet.read("notified"), format!("failed: {detail}\n"));
+    }
+
+    #[track_caller]
+    fn assert_succeeded(&self) {
+        assert_eq!(self.result().outcome, Succeeded);
+        assert_eq!(self.job.fleet.read("notified"), "");
+    }
+
+    fn is_locked(&self) -> bool {
+        self.job.fleet.dir.path().join("lock").exists()
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_failure_counts_although_its_shell_is_paused_across_the_check() {
+    side_by_side(SHELLS, |shell| {
+        let run = WaitingRun::start(shell, "true", &format!("{WAIT_FOR_GO}; exit 7"));
+        run.end_script_behind_paused_shell();
+        run.resume_shell_after_the_check();
+        run.assert_failed(SEVEN);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_trap_finishes_although_the_check_comes_between_its_steps() {
+    for shell in SHELLS {
+        side_by_side(["true", "setsid -f sleep 600"], |daemon| {
+            let run = WaitingRun::start(shell, &format!("{daemon}; {PAUSING_TRAP}"), WAIT_FOR_GO);
+            run.go();
+            wait_until(|| run.shell_field("State").starts_with('T'));
+            run.resume_shell_after_the_check();
+            run.assert_succeeded();
+            assert!(!run.is_locked(), "{shell}: {daemon}");
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stop_after_the_command_has_ended_changes_neither_its_result_nor_the_trap() {
+    for shell in SHELLS {
+        side_by_side([(0, "true"), (7, "true"), (7, "setsid -f sleep 600")], |(code, daemon)| {
+            let setup = format!("{daemon}; mkdir lock; trap 'rmdir lock' EXIT");
+            let run = WaitingRun::start(shell, &setup, &format!("{WAIT_FOR_GO}; exit {code}"));
+            run.end_script_behind_paused_shell();
+            run.request_next_run();
+            if code == 0 {
+                run.assert_succeeded()
+            } else {
+                run.assert_failed(SEVEN)
+            }
+            assert!(!run.is_locked(), "{shell}: {daemon}");
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stop_during_the_trap_does_not_hide_a_failure_or_skip_the_later_steps() {
+    side_by_side(SHELLS, |shell| {
+        let setup = "mkdir lock; trap 'sh -c \"echo > trapped; exec sleep 600\"; rmdir lock' EXIT";
+        let run = WaitingRun::start(shell, setup, &format!("{WAIT_FOR_GO}; exit 7"));
+        run.go();
+        run.job.fleet.wait_for_lines("trapped", 1);
+        run.request_next_run();
+        run.assert_failed(SEVEN);
+        assert!(!run.is_locked(), "{shell}");
+    });
+}
+
+/// bash can lose a status if the signal and the exit reach it together.
+#[test]
+#[ignore = "slow"]
+fn a_failure_counts_although_its_shell_is_paused_across_the_signal_and_the_exit() {
+    side_by_side(SHELLS, |shell| {
+        let script = format!("trap 'trap \"\" TERM; kill 0' EXIT; {WAIT_FOR_GO}; exit 7");
+        // A machine that a script has started in the background ignores this signal.
+        let run = WaitingRun::start(shell, "trap '' INT", &script);
+        run.end_script_behind_paused_shell();
+        kill_process(run.shell, Signal::CONT).expect("it is paused");
+        run.assert_failed(SEVEN);
+    });
+}
+
+#[test]
+fn a_script_that_fails_and_signals_its_process_group_has_failed() {
+    let run = WaitingRun::start(
+        "sh",
+        "true",
+        &format!("trap 'trap \"\" TERM; kill 0' EXIT; {WAIT_FOR_GO}; exit 7"),
+    );
+    run.go();
+    run.assert_failed(SEVEN);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_command_keeps_its_own_result_whoever_signals_the_process_group() {
+    // The start of the line, and of the script.
+    let senders = [
+        ("trap 'sleep 0.1' EXIT", "trap 'trap \"\" TERM; kill 0' EXIT"),
+        ("true", "trap '' TERM; trap 'kill 0; sleep 2' EXIT"),
+        ("trap 'kill 0' EXIT", "true"),
+        ("true", "trap 'kill -9 $PPID; sleep 0.1' EXIT"),
+    ];
+    for (shell, code) in SHELLS.into_iter().flat_map(|shell| [(shell, 0), (shell, 7)]) {
+        side_by_side(senders, |(setup, script)| {
+            let run = WaitingRun::start(shell, setup, &format!("{script}; {WAIT_FOR_GO}; exit {code}"));
+            run.go();
+            run.job.wait_for_runs(&[if code == 0 { Succeeded } else { Failed }]);
+            if code == 0 { run.assert_succeeded() } else { run.assert_failed(SEVEN) }
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_script_that_dies_of_its_own_signal_has_failed() {
+    side_by_side(SHELLS, |shell| {
+        let run = WaitingRun::start(shell, "true", &format!("trap 'kill 0' EXIT; {WAIT_FOR_GO}; exit 7"));
+        run.go();
+        run.assert_failed("exit status 143 from the command before the final &");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_service_manager_that_signals_all_processes_causes_no_failure() {
+    for shell in SHELLS {
+        side_by_side(["true", "trap 'exit 1' TERM"], |handler| {
+            let script = format!("{handler}; echo > ready; {WAIT_FOR_GO}");
+            let mut run = WaitingRun::start(shell, "true", &script);
+            run.job.fleet.wait_for_lines("ready", 1);
+            run.machine.signal(Signal::TERM);
+            run.machine.prints("letting the run finish");
+            kill_process_group(getpgid(Some(run.shell)).expect("it runs"), Signal::TERM).expect("it is sent");
+            run.machine.wait();
+            run.job.wait_for_runs(&[Succeeded]);
+            assert_eq!(run.job.fleet.read("notified"), "", "{shell}: {handler}");
+        });
+    }
+}
