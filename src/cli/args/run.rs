@@ -55,7 +55,8 @@ pub(crate) struct RunOptions {
 
     /// Keep the last 4 kB of a failed run's output for the history and --notify
     ///
-    /// The command's standard output and error become pipes, and taskrunner prints what it reads from them.
+    /// The command's standard output and error become pipes, and taskrunner prints what it reads from them. If it cannot
+    /// pass standard output on, the run fails.
     #[arg(long)]
     pub(crate) capture: bool,
 

@@ -92,6 +92,7 @@ fn invocation(options: &RunOptions) -> Invocation {
         env: Vec::new(),
         input: None,
         output_prefix: options.capture.then(String::new),
+        is_stdout_data: options.capture,
         timeout: options.timeout,
         finish: options.finish.unwrap_or_default(),
         finish_by: None,

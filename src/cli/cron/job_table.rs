@@ -284,6 +284,7 @@ impl<'a> JobTable<'a> {
             env: credentials.into_iter().chain(variables).collect(),
             input: Some(line.input.as_str().into()),
             output_prefix: Some(format!("{}: ", line.name)),
+            is_stdout_data: false,
             timeout: line.timeout,
             finish: self.options.finish,
             finish_by: self.finish_by,

@@ -1,10 +1,11 @@
 //! Passes a command's output on, and keeps its end.
 
 mod line_buffer;
+mod passage;
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, PipeReader, Read, Write};
+use std::io::{self, BufRead, BufReader, PipeReader, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
@@ -14,12 +15,13 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use self::line_buffer::LineBuffer;
+use self::passage::Passage;
 use crate::base::{Instant, locked};
 
 const KEPT_BYTES: usize = 4096;
 /// A longer line is printed in pieces.
 const LONGEST_LINE: u64 = 16 << 10;
-/// How long the rest of the output may take once the command has ended. It only waits for whoever reads ours.
+/// How long the rest of a log may take once the command has ended. It only waits for whoever reads ours.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 
 static STDOUT: LineBuffer = LineBuffer::new();
@@ -31,54 +33,71 @@ type Tail = Arc<Mutex<Captured>>;
 pub(crate) struct Captured {
     end: VecDeque<u8>,
     pub(crate) dropped_lines: usize,
+    /// Why some of a stream without a prefix was not passed on.
+    pub(crate) stdout_loss: Option<String>,
+    pub(crate) stderr_loss: Option<String>,
 }
 
 pub(crate) struct Capture {
     tail: Tail,
+    /// Lines with a prefix bypass these two.
+    stdout: Arc<Passage>,
+    stderr: Arc<Passage>,
     /// Disconnects when both pipes are closed and empty.
     ended: Receiver<()>,
 }
 
 impl Capture {
     /// Replaces the command's standard output and error with pipes. With a prefix, whole lines are passed on, or dropped
-    /// if nobody reads them. Without one the output may be data, so the command waits for its reader.
-    pub(crate) fn start(command: &mut Command, prefix: &str) -> io::Result<Self> {
+    /// if nobody reads them. Without one, the command waits for its reader.
+    pub(crate) fn start(command: &mut Command, prefix: &str, is_stdout_data: bool) -> io::Result<Self> {
         let tail = Tail::default();
         let (running, ended) = bounded(0);
+        let stdout = Arc::new(Passage::new(is_stdout_data));
+        let stderr = Arc::new(Passage::new(false));
 
-        let pipe_to = |target: BorrowedFd<'_>, buffer: &'static LineBuffer| {
-            let mut direct = match prefix {
+        let pipe_to = |target: BorrowedFd<'_>, buffer: &'static LineBuffer, passage: &Arc<Passage>| {
+            let direct = match prefix {
                 "" => Some(File::from(target.try_clone_to_owned()?)),
                 _ => buffer.start(target).map(|()| None)?,
             };
             let (reader, writer) = io::pipe()?;
 
             let tail = Arc::clone(&tail);
+            let passage = Arc::clone(passage);
             let prefix = prefix.to_owned();
             let running = Sender::clone(&running);
             thread::Builder::new().name("tr-output".to_owned()).spawn(move || {
-                copy(reader, &prefix, &tail, |piece| match &mut direct {
-                    // A closed log must not fail the job.
-                    Some(target) => _ = target.write_all(&piece),
-                    None if buffer.push(piece) => {}
-                    None => locked(&tail).dropped_lines += 1,
-                });
-                buffer.flush();
+                match direct {
+                    Some(target) => passage.copy(reader, &target, |piece| locked(&tail).keep(piece)),
+                    None => copy_lines(reader, &prefix, &tail, buffer),
+                }
                 drop(running);
             })?;
             Ok::<_, io::Error>(writer)
         };
 
-        command
-            .stdout(pipe_to(io::stdout().as_fd(), &STDOUT)?)
-            .stderr(pipe_to(io::stderr().as_fd(), &STDERR)?);
-        Ok(Self { tail, ended })
+        command.stdout(pipe_to(io::stdout().as_fd(), &STDOUT, &stdout)?).stderr(pipe_to(
+            io::stderr().as_fd(),
+            &STDERR,
+            &stderr,
+        )?);
+        Ok(Self { tail, stdout, stderr, ended })
     }
 
-    /// Call it when the command has ended.
-    pub(crate) fn finish(self) -> Captured {
+    /// Waits a few seconds for the rest of the output. Call it when the command has ended.
+    pub(crate) fn drain(&self) {
         self.ended.recv_timeout(DRAIN_LIMIT).ok();
-        std::mem::take(&mut locked(&self.tail))
+    }
+
+    /// Whether standard output is waiting for its reader.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.stdout.is_behind()
+    }
+
+    pub(crate) fn finish(self) -> Captured {
+        let captured = std::mem::take(&mut *locked(&self.tail));
+        Captured { stdout_loss: self.stdout.close(), stderr_loss: self.stderr.close(), ..captured }
     }
 }
 
@@ -91,6 +110,12 @@ impl Captured {
         let start = (text.len().saturating_sub(KEPT_BYTES)..).find(|at| text.is_char_boundary(*at));
         text[start.unwrap_or(0)..].to_owned()
     }
+
+    fn keep(&mut self, piece: &[u8]) {
+        self.end.extend(piece);
+        let excess = self.end.len().saturating_sub(KEPT_BYTES);
+        self.end.drain(..excess);
+    }
 }
 
 /// Gives a slow reader a last chance before the exit. Returns how many lines it has missed.
@@ -99,30 +124,20 @@ pub(crate) fn flush_output() -> usize {
     STDOUT.flush_within(DRAIN_LIMIT) + STDERR.flush_within(until.time_left())
 }
 
-fn copy(reader: PipeReader, prefix: &str, tail: &Tail, mut pass_on: impl FnMut(Vec<u8>)) {
+fn copy_lines(reader: PipeReader, prefix: &str, tail: &Tail, buffer: &LineBuffer) {
     let mut reader = BufReader::new(reader);
     loop {
-        let mut piece = prefix.as_bytes().to_vec();
-        let read = match prefix {
-            "" => reader
-                .fill_buf()
-                .map(<[u8]>::len)
-                .and_then(|all| reader.by_ref().take(all as u64).read_to_end(&mut piece)),
-            _ => reader.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut piece),
-        };
-        match read {
-            Ok(1..) => {}
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-            _ => return,
+        let mut line = prefix.as_bytes().to_vec();
+        // `read_until` repeats an interrupted read itself.
+        if !matches!(reader.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut line), Ok(1..)) {
+            return buffer.flush();
         }
-        let mut kept = locked(tail);
-        kept.end.extend(&piece[prefix.len()..]);
-        let excess = kept.end.len().saturating_sub(KEPT_BYTES);
-        kept.end.drain(..excess);
-        drop(kept);
-        if !prefix.is_empty() && !piece.ends_with(b"\n") {
-            piece.push(b'\n');
+        locked(tail).keep(&line[prefix.len()..]);
+        if !line.ends_with(b"\n") {
+            line.push(b'\n');
         }
-        pass_on(piece);
+        if !buffer.push(line) {
+            locked(tail).dropped_lines += 1;
+        }
     }
 }

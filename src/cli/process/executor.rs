@@ -142,6 +142,11 @@ impl<'a> Executor<'a> {
             report(&format!("{}{loss}", self.invocation.message_prefix()));
             detail = format!("{detail}; {loss}");
         }
+        for (stream, loss) in [("output", &run.output.stdout_loss), ("error", &run.output.stderr_loss)] {
+            if let Some(reason) = loss {
+                detail = format!("{detail}; cannot pass standard {stream} on: {reason}");
+            }
+        }
 
         let outcome = run.ending.outcome();
         let output = match outcome {

@@ -15,7 +15,7 @@ use crate::jobs::planner::RunEnding;
 // The first four are from sysexits.h, and the last is that of timeout(1).
 pub(crate) const USAGE: u8 = 64;
 const UNAVAILABLE: u8 = 69;
-const NEEDS_TERMINAL: u8 = 74;
+const IO_ERROR: u8 = 74;
 const NOT_LEADER: u8 = 75;
 pub(crate) const LOST: u8 = 76;
 const TIMED_OUT: u8 = 124;
@@ -45,7 +45,9 @@ pub(crate) fn exit_after(ending: RunEnding) -> ExitCode {
             };
         }
         RunEnding::TimedOut(_) => TIMED_OUT,
-        RunEnding::NeedsTerminal => NEEDS_TERMINAL,
+        RunEnding::NeedsTerminal => IO_ERROR,
+        // The loss was reported when it happened.
+        RunEnding::OutputLost => return ExitCode::from(IO_ERROR),
         RunEnding::Demoted(_) | RunEnding::Aborted => LOST,
         RunEnding::KeeperKilled => 128 + SIGKILL as u8,
     };

@@ -25,6 +25,8 @@ pub(crate) struct Invocation {
     pub(crate) input: Option<Arc<str>>,
     /// With it, the output is captured, and each line is printed after this text.
     pub(crate) output_prefix: Option<String>,
+    /// Whether its captured standard output may be data, so that the run fails if that is lost.
+    pub(crate) is_stdout_data: bool,
     pub(crate) timeout: Option<Duration>,
     /// For how long it may go on after SIGTERM.
     pub(crate) finish: Duration,

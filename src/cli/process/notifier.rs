@@ -58,6 +58,7 @@ impl Notifier<'_> {
         let invocation = Invocation {
             command: ["/bin/sh", "-c", command].map(Into::into).into(),
             input: Some(result.output.as_str().into()),
+            is_stdout_data: false,
             timeout: Some(NOTIFY_LIMIT),
             background: self.job.background.as_ref().map(|_| Arc::default()),
             detaches_last_command: false,

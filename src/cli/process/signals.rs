@@ -1,6 +1,8 @@
 //! The signals that `run` handles, and what they mean while no command is running.
 
 use std::cell::Cell;
+use std::os::unix::process::ExitStatusExt;
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
 use std::{io, thread};
@@ -16,6 +18,7 @@ use super::exit::EarlyExit;
 use super::{descendants, terminal};
 use crate::base::Instant;
 use crate::cli::output::{CliError, io_error, report};
+use crate::jobs::planner::RunEnding;
 
 /// These stop the command, and then this process.
 pub(crate) const STOP_SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
@@ -97,6 +100,12 @@ impl Signals {
             self.note(Ok(signal));
         }
         self.stop.get()
+    }
+
+    /// If a stop signal has arrived, the ending of a command that it has killed. Discards other signals.
+    pub(crate) fn ending(&self) -> Option<RunEnding> {
+        // As a raw status, a signal's number means that the signal has killed the command.
+        self.stop_within(Duration::ZERO).map(|signal| RunEnding::Stopped(ExitStatus::from_raw(signal)))
     }
 
     /// Fails if this process should exit. Call it only while no command is running, since it discards other signals.

@@ -5,8 +5,8 @@ mod relay;
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::net::UnixStream;
-use std::os::unix::process::{CommandExt, ExitStatusExt};
-use std::process::{Command, ExitStatus};
+use std::os::unix::process::CommandExt;
+use std::process::Command;
 use std::sync::Mutex;
 use std::time::Duration;
 use std::{io, thread};
@@ -25,6 +25,7 @@ use super::signals::Signals;
 use super::term::Term;
 use crate::base::{Instant, locked};
 use crate::jobs::planner::RunEnding;
+use crate::records::RunOutcome;
 
 /// How much longer than the grace period the keeper may take to stop the command.
 pub(crate) const KEEPER_ALLOWANCE: Duration = Duration::from_millis(500);
@@ -78,25 +79,51 @@ impl Supervisor<'_> {
         // The keeper has received its own copy of this file, and the next job may start.
         drop(input);
         drop(start_lock);
-        let observed = link.map(|link| Relay::new(self, term, keeper, &link, deadline).run());
+        let link = match link {
+            Ok(link) => link,
+            Err(error) => return self.kill_leftovers(keeper, term, None).and(Err(error)),
+        };
+        let mut relay = Relay::new(self, term, keeper, &link, deadline);
+        relay.run();
+        self.kill_leftovers(keeper, term, relay.observed.report)?;
 
-        let report = observed.as_ref().ok().and_then(|observed| observed.report);
-        self.kill_leftovers(keeper, term, report)?;
+        relay.observed.note_final_kill(self.invocation);
+        let ending = relay.observed.ending(self.invocation, self.signals, term)?;
+        let (ending, output) = match capture {
+            Some(capture) => self.finish_output(capture, &mut relay, ending),
+            None => (ending, Captured::default()),
+        };
+        Ok(SupervisedRun { ending, output, leftovers: relay.observed.leftovers })
+    }
 
-        let mut observed = observed?;
-        observed.note_final_kill(self.invocation);
-        Ok(SupervisedRun {
-            ending: observed.ending(self.invocation, self.signals, term)?,
-            output: capture.map(Capture::finish).unwrap_or_default(),
-            leftovers: observed.leftovers,
-        })
+    /// Passes on the rest of the output. Returns the run's ending, which is no success if data was lost.
+    fn finish_output(
+        &self,
+        capture: Capture,
+        relay: &mut Relay<'_>,
+        ending: RunEnding,
+    ) -> (RunEnding, Captured) {
+        capture.drain();
+        if !self.invocation.is_stdout_data {
+            return (ending, capture.finish());
+        }
+
+        let interruption = relay.wait_while(|| capture.is_behind());
+        let output = capture.finish();
+        let ending = match ending {
+            _ if output.stdout_loss.is_none() => ending,
+            // `run` would exit with the command's 0.
+            RunEnding::Stopped(status) if status.success() => self.signals.ending().unwrap_or(ending),
+            _ if ending.outcome() == RunOutcome::Succeeded => interruption.unwrap_or(RunEnding::OutputLost),
+            _ => ending,
+        };
+        (ending, output)
     }
 
     /// A stop signal or the end of the term may have come while the start was being recorded.
     fn reason_not_to_start(&self, term: &Term<'_>) -> Option<RunEnding> {
-        if let Some(signal) = self.signals.stop_within(Duration::ZERO) {
-            // As a raw status, a signal's number means that the signal has killed the command.
-            return Some(RunEnding::Stopped(ExitStatus::from_raw(signal)));
+        if let Some(ending) = self.signals.ending() {
+            return Some(ending);
         }
 
         let is_demoted = self.on_demotion == OnDemotion::Stop && !term.leadership.is_valid();
@@ -149,7 +176,7 @@ impl Supervisor<'_> {
             .process_group(0);
 
         let capture = match &invocation.output_prefix {
-            Some(prefix) => Some(Capture::start(&mut keeper, prefix)?),
+            Some(prefix) => Some(Capture::start(&mut keeper, prefix, invocation.is_stdout_data)?),
             None => None,
         };
         Ok((self.reaper.spawn(&mut keeper)?, capture))

@@ -18,6 +18,8 @@ pub(crate) enum RunEnding {
     Lingered(ExitStatus),
     /// The command before a crontab line's final `&` has failed. The shell had succeeded, so the run is not retried.
     DetachedFailed(ExitStatus),
+    /// The command has succeeded, but its captured standard output could not be passed on.
+    OutputLost,
     /// This process received a stop signal and forwarded it.
     Stopped(ExitStatus),
     TimedOut(Duration),
@@ -35,6 +37,7 @@ impl RunEnding {
             Self::Exited(_)
             | Self::Lingered(_)
             | Self::DetachedFailed(_)
+            | Self::OutputLost
             | Self::Aborted
             | Self::NeedsTerminal => RunOutcome::Failed,
             Self::TimedOut(_) => RunOutcome::TimedOut,
@@ -63,6 +66,7 @@ impl fmt::Display for RunEnding {
             Self::DetachedFailed(status) => {
                 write!(f, "{} from the command before the final &", Self::Exited(*status))
             }
+            Self::OutputLost => f.write_str("exit status 0, but its output was lost"),
             Self::Stopped(_) => f.write_str("taskrunner received a stop signal"),
             Self::TimedOut(limit) => write!(f, "it exceeded --timeout {}", format_duration(*limit)),
             Self::Aborted => f.write_str(RunRecord::ABORTED),

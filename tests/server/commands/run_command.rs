@@ -1,5 +1,6 @@
 //! `taskrunner run`: what the command gets, how it ends, and what the program's exit status says.
 
+mod capture;
 mod deploys;
 mod failures;
 #[cfg(target_os = "linux")]

@@ -23,6 +23,8 @@ use crate::jobs::planner::RunEnding;
 const LEASE_CHECK: Duration = Duration::from_millis(2);
 /// Two readings of one deadline differ by less than this, and a renewal moves it much further.
 const DEADLINE_NOISE: Duration = Duration::from_millis(1);
+/// How often to check whether a slow reader has taken the rest of the output.
+const READER_CHECK: Duration = Duration::from_millis(50);
 
 pub(super) struct Relay<'a> {
     supervisor: &'a Supervisor<'a>,
@@ -39,7 +41,7 @@ pub(super) struct Relay<'a> {
     kill_at: Option<Instant>,
     /// See [`deadline`](Self::deadline).
     trap_deadline: Option<Instant>,
-    observed: Observed,
+    pub(super) observed: Observed,
 }
 
 impl<'a> Relay<'a> {
@@ -65,7 +67,7 @@ impl<'a> Relay<'a> {
     }
 
     /// Returns when the keeper reports, dies or runs out of time, or when the lease is gone. The caller kills what is left.
-    pub(super) fn run(mut self) -> Observed {
+    pub(super) fn run(&mut self) {
         let invocation = self.supervisor.invocation;
         let signals = self.supervisor.signals;
         let messages = &self.link.messages;
@@ -77,10 +79,10 @@ impl<'a> Relay<'a> {
             let pause = self.time_to_lease_check().min(self.next_limit().time_left());
             select! {
                 recv(messages) -> message => {
-                    let Ok(message) = message else { return self.observed };
+                    let Ok(message) = message else { return };
                     self.observed.note(message, invocation);
                     if self.observed.report.is_some() {
-                        return self.observed;
+                        return;
                     }
                 }
                 recv(signals.incoming) -> signal => self.handle_signal(signals.note(signal)),
@@ -108,10 +110,41 @@ impl<'a> Relay<'a> {
                 for message in messages.try_iter() {
                     self.observed.note(message, invocation);
                 }
-                return self.observed;
+                return;
             }
             self.relay_renewal(deadline);
         }
+    }
+
+    /// Lets the run last while its output `is_pending`, after the keeper has ended. Whatever would have stopped the command
+    /// ends the wait. Returns how that ends the run.
+    pub(super) fn wait_while(&mut self, is_pending: impl Fn() -> bool) -> Option<RunEnding> {
+        let signals = self.supervisor.signals;
+        // A stop signal may have been taken from the channel since the keeper's end.
+        if is_pending()
+            && !self.observed.is_finishing
+            && let Some(signal) = signals.stop_within(Duration::ZERO)
+        {
+            self.handle_signal(signal);
+        }
+
+        while is_pending() {
+            if self.kill_at.is_some() {
+                let demoted = || RunEnding::Demoted(self.term.demotion_reason());
+                return Some(self.observed.stopped_as.or(signals.ending()).unwrap_or_else(demoted));
+            }
+            if let Ok(signal) = signals.incoming.recv_timeout(READER_CHECK) {
+                self.handle_signal(signals.note(Ok(signal)));
+            }
+            if self.supervisor.aborts.try_recv().is_ok() {
+                self.handle_abort();
+            }
+            if !self.term.leadership.is_valid() {
+                self.handle_demotion();
+            }
+            self.enforce_time_limits();
+        }
+        None
     }
 
     /// When everything must have ended: with the lease.

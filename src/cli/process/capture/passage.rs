@@ -1,0 +1,89 @@
+//! Passes a stream of `run --capture` on unchanged, and knows whether all of it has arrived.
+
+use std::fs::File;
+use std::io::{self, PipeReader, Read, Write};
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::{Errno, ioctl_fionread};
+
+use crate::cli::output::report;
+
+const PIECE_BYTES: usize = 8 << 10;
+
+/// Shared by the thread that copies the stream and the one that supervises the run.
+#[derive(Default)]
+pub(super) struct Passage {
+    /// Whether a loss is printed at once. A service's run may not end for months.
+    is_data: bool,
+    has_pending_bytes: AtomicBool,
+    /// Why some of it was lost. Nothing is written after that, since a gap is harder to notice than a missing end.
+    loss: OnceLock<String>,
+}
+
+impl Passage {
+    pub(super) fn new(is_data: bool) -> Self {
+        Self { is_data, ..Self::default() }
+    }
+
+    /// Returns at the end of the stream. It keeps reading after a loss, so that the command is not disturbed.
+    pub(super) fn copy(&self, mut source: PipeReader, target: &File, keep: impl Fn(&[u8])) {
+        let mut buffer = [0; PIECE_BYTES];
+        loop {
+            let piece = match source.read(&mut buffer) {
+                Ok(0) => return,
+                Ok(length) => &buffer[..length],
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+                Err(error) => return self.lose(&error.to_string()),
+            };
+            self.has_pending_bytes.store(true, Ordering::SeqCst);
+            keep(piece);
+            if self.loss.get().is_none()
+                && let Err(error) = write_all(target, piece)
+            {
+                self.lose(&error.to_string());
+            }
+            let has_more = ioctl_fionread(&source).is_ok_and(|bytes| bytes > 0);
+            self.has_pending_bytes.store(has_more, Ordering::SeqCst);
+        }
+    }
+
+    /// Whether output is waiting for its reader. An open pipe is no sign of that: a process outside the run may hold it.
+    pub(super) fn is_behind(&self) -> bool {
+        self.loss.get().is_none() && self.has_pending_bytes.load(Ordering::SeqCst)
+    }
+
+    /// Drops what the reader has not taken. Returns why output was lost, if any was.
+    pub(super) fn close(&self) -> Option<String> {
+        if self.is_behind() {
+            self.lose("nobody read it in time");
+        }
+        self.loss.get().cloned()
+    }
+
+    fn lose(&self, reason: &str) {
+        if self.loss.set(reason.to_owned()).is_ok() && self.is_data {
+            report(&format!("cannot pass the command's standard output on, so it is incomplete: {reason}"));
+        }
+    }
+}
+
+/// Like [`Write::write_all`], but also waits for a file that another process has made non-blocking.
+fn write_all(mut target: &File, mut bytes: &[u8]) -> io::Result<()> {
+    while !bytes.is_empty() {
+        match target.write(bytes) {
+            Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+            Ok(written) => bytes = &bytes[written..],
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                match poll(&mut [PollFd::new(target, PollFlags::OUT)], None) {
+                    Ok(_) | Err(Errno::INTR) => {}
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
+}
