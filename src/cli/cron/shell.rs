@@ -5,16 +5,19 @@ use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
 use rustix::process::{Pid, WaitOptions, waitpid};
 
-use crate::cli::process::Reaper;
+use crate::cli::process::{Reaper, is_program};
 
 /// Any other `SHELL` may be a wrapper that ignores `-n`, and runs the line.
 const KNOWN_SHELLS: [&str; 7] = ["ash", "bash", "dash", "ksh", "mksh", "sh", "zsh"];
+/// The login shells of accounts that may not log in.
+const REFUSING_SHELLS: [&str; 4] = ["false", "git-shell", "nologin", "true"];
 const ANSWER_LIMIT: Duration = Duration::from_secs(10);
 /// Together, how long a killed shell may take to end.
 const EXIT_CHECKS: u32 = 1000;
@@ -30,6 +33,14 @@ pub(super) struct ShellProbe<'a> {
 
 pub(super) fn is_known_shell(path: &str) -> bool {
     path.rsplit('/').next().is_some_and(|name| KNOWN_SHELLS.contains(&name))
+}
+
+/// Whether this process has a `SHELL` with which a job's programs, such as `flock -c`, can run a command.
+pub(super) fn inherits_usable_shell() -> bool {
+    std::env::var_os("SHELL").is_some_and(|shell| {
+        let name = Path::new(&shell).file_name().unwrap_or_default();
+        is_program(&shell, None) && !REFUSING_SHELLS.iter().any(|refusing| name == *refusing)
+    })
 }
 
 impl<'a> ShellProbe<'a> {

@@ -50,6 +50,26 @@ fn a_job_gets_its_variables_shell_and_input_but_no_credentials() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn a_job_inherits_a_shell_only_if_that_runs_commands() {
+    let cases = [
+        (Some("/bin/false"), "/bin/sh"),
+        (Some("/usr/sbin/nologin"), "/bin/sh"),
+        (Some("/no/such/shell"), "/bin/sh"),
+        (None, "/bin/sh"),
+        (Some("/bin/bash"), "/bin/bash"),
+    ];
+    harness::electors::side_by_side(cases, |(inherited, expected)| {
+        let fleet = CronFixture::new();
+        fleet.write("crontab", "@every 200ms flock lock -c 'echo $SHELL >> out'\n");
+        let mut command = fleet.cron_command("first", &[]);
+        command.env_remove("SHELL").envs(inherited.map(|shell| ("SHELL", shell)));
+        let _machine = Process::capture(&mut command);
+        assert_eq!(fleet.wait_for_lines("out", 1)[0], expected, "{inherited:?}");
+    });
+}
+
+#[test]
 fn a_job_keeps_its_history_when_its_line_moves() {
     let fleet = CronFixture::new();
     fleet.write("crontab", "0 3 29 2 * true\n0 4 29 2 * false\n");
