@@ -12,7 +12,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use self::times::split_schedule;
+use self::times::{difference_from_debian, split_schedule};
 use self::variables::Variables;
 use super::local_zone::local_zone;
 use super::shell::is_known_shell;
@@ -302,6 +302,7 @@ impl Parser<'_> {
                 warn("as in cron, variables in PATH are not expanded; write out every directory");
             }
             "RANDOM_DELAY" => warn("RANDOM_DELAY delays no job here; give the jobs different minutes"),
+            "LOGNAME" => warn("cron ignores this line, but here the jobs below get this LOGNAME"),
             "CRON_TZ" => check_zone(value).map_err(|error| format!("CRON_TZ: {error}"))?,
             "MAILTO" if !self.setting.notifies => {
                 warn(
@@ -331,6 +332,9 @@ impl Parser<'_> {
         self.crontab
             .warnings
             .extend(warning.or_else(|| zone_warning(&schedule, &zone)).map(|warning| (number, warning)));
+        self.crontab
+            .warnings
+            .extend(difference_from_debian(line).map(|warning| (number, warning.to_owned())));
         // In cronie, -n sends mail only after a failure, as --notify does anyway.
         let rest =
             rest.strip_prefix("-n").filter(|it| it.starts_with([' ', '\t'])).map_or(rest, str::trim_start);

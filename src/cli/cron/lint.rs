@@ -48,7 +48,7 @@ fn check_notify(command: &str, jobs: &[CronJob], probe: &mut ShellProbe<'_>) -> 
 }
 
 fn check_text(job: &CronJob, warn: impl Fn(&str)) {
-    let (_, comment) = split_comment(&job.command);
+    let (code, comment) = split_comment(&job.command);
     // As in `date +backup-%F`, an escaped URL, or `echo 5% > file`.
     let word = job.command.rsplit([' ', '\t']).next().unwrap_or_default().trim_start_matches(['"', '\'']);
     let is_cut = word.starts_with('+')
@@ -56,6 +56,17 @@ fn check_text(job: &CronJob, warn: impl Fn(&str)) {
         || word.ends_with(|it: char| it.is_ascii_digit() || "-_./".contains(it));
     if is_cut && !job.input.is_empty() && comment.is_empty() {
         warn("as in cron, % ends the command; write \\% for a percent sign");
+    }
+    // Masking keeps the number of characters.
+    let without_comment = String::from_iter(job.command.chars().take(code.chars().count()));
+    if without_comment.contains(r"\\") {
+        warn(
+            "the shell gets two backslashes here, as under cronie, but Debian's cron removes one; if the line comes from \
+             Debian or Ubuntu, write one",
+        );
+    }
+    if job.input.strip_suffix('\n').is_some_and(|input| input.contains("\\\\\n")) {
+        warn(r"in the input, \\% is two backslashes and a line break here, but cron reads it as \%");
     }
     if options_in(comment.as_bytes()).is_some() {
         warn("options after a command are ignored; put them on the line above it");

@@ -44,6 +44,21 @@ pub(super) fn split_schedule<'a>(line: &'a str, zone: &str) -> Result<(Schedule,
     }
 }
 
+/// A warning if Debian's cron accepts a job's line too, but runs it on other days.
+pub(super) fn difference_from_debian(line: &str) -> Option<&'static str> {
+    let weekday = line.split_whitespace().nth(4).filter(|_| !line.starts_with('@'))?;
+    let mut ranges = weekday.split([',', '/']).filter_map(|part| part.split_once('-'));
+    if weekday.contains('#') {
+        Some("# picks one week of the month here, but Debian's cron ignores it, and runs the job every week")
+    } else if ranges.any(|(from, to)| number(from) > Some(0) && number(to) == Some(0)) {
+        Some(
+            "this range of weekdays ends on Sunday here, but is empty for Debian's cron; write 7 for its end",
+        )
+    } else {
+        None
+    }
+}
+
 /// Turns `Sunday` into `Sun`.
 fn abbreviate(field: &str, names: &str) -> String {
     let shorten = |part: &str| {

@@ -239,6 +239,31 @@ fn a_line_that_will_not_do_what_it_seems_to_gets_a_warning_and_is_not_run() {
 }
 
 #[test]
+fn check_warns_of_what_debians_cron_reads_differently() {
+    let fleet = CronFixture::new();
+    // An empty warning stands for none.
+    let cases = [
+        (r"@daily find /tmp -name hunter2 -exec rm {} \\;", "two backslashes"),
+        (r"@daily find /tmp -name hunter2 -exec rm {} \;", ""),
+        (r"@daily date +\%F # \\", ""),
+        (r"@daily cat%a\\b%c\\", ""),
+        (r"@daily cat%a\\%b", "line break"),
+        ("0 3 * * 5#2 true", "every week"),
+        ("0 3 * * 6-0 true", "write 7"),
+        ("0 3 * * mon,Sat-Sunday true", "write 7"),
+        ("0 3 * * 6-7,0-0 true", ""),
+        ("LOGNAME=hunter2", "cron ignores"),
+    ];
+    fleet.write("crontab", &String::from_iter(cases.map(|(line, _)| format!("{line}\n"))));
+    let printed = fleet.exits(&["cron", "--check", "crontab"], 0);
+    for (number, (line, warning)) in (1..).zip(cases) {
+        let found = printed.lines().find(|it| it.contains(&format!("crontab:{number}: "))).unwrap_or("");
+        assert!(found.contains(warning) && found.is_empty() == warning.is_empty(), "{line}: {printed}");
+    }
+    assert!(!printed.contains("hunter2"), "{printed}");
+}
+
+#[test]
 fn check_warns_of_a_notify_command_whose_program_is_missing() {
     let fleet = CronFixture::new();
     fs::create_dir(fleet.dir.path().join("bin")).expect("a writable directory");
