@@ -63,6 +63,22 @@ fn a_user_who_may_not_wait_learns_that() {
 }
 
 #[test]
+fn a_batch_that_could_not_be_opened_durably_is_not_left_open() {
+    let server = Server::start();
+    let (durable, observer) =
+        (client(&server.url(), 1, Duration::from_secs(1)), client(&server.url(), 0, CAP));
+    // On a busy machine, the call can also time out before it has reached the server.
+    eventually(CAP, || {
+        server.command(&["FLUSHALL"]);
+        let error = durable.batch(Task::<u32>::new("zip"), &1).expect_err("there is no replica");
+        let has_arrived = error.to_string().contains("a failover could lose it");
+        if has_arrived { Ok(()) } else { Err(error) }
+    });
+    assert_eq!(observer.unfinished_batches(10).expect("it answers").len(), 0);
+    assert_eq!(server.command(&["XLEN", "g:queue"]).int(), 0, "its final task must not run");
+}
+
+#[test]
 fn a_runner_dispatches_durably_and_an_unconfirmed_task_still_runs() {
     let (fixture, (note, ran)) = (QueueFixture::new("durable"), noting::<u32>());
     let runner = fixture

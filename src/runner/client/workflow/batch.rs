@@ -306,7 +306,7 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the final task is unique. It is safe to try
-    /// again.
+    /// again. If the failed call may have opened the batch, it makes one more call to cancel it.
     ///
     /// # Examples
     ///

@@ -3,9 +3,11 @@
 //! A batch counts its *members*, the tasks that were added to it. Once it is *sealed*, their number is known, and its
 //! *final task* is enqueued when all have ended. Until then, that task waits in the record `final:<batch id>`.
 
+use redis::Value;
+
 use super::records::RecordName;
 use crate::base::log;
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{BatchInfo, PreparedTask};
 use crate::runner::store::pack::Packer;
 use crate::runner::store::reply::{lossy, text};
@@ -71,7 +73,7 @@ impl BatchStore<'_> {
         id: &str,
         change: &BatchChange,
     ) -> Result<Option<bool>, Error> {
-        let Session { store, keys, .. } = self.session;
+        let Session { store, .. } = self.session;
 
         // Any queue can have members of the batch, so each has to hear of a cancellation.
         let mut other_queues = Vec::new();
@@ -80,12 +82,13 @@ impl BatchStore<'_> {
             other_queues.retain(|name| *name != *store.name);
         }
 
-        let mut eval = eval_ending(store, CHANGE_BATCH, &[]);
-        eval.arg(change.name()).arg(id).arg(change.value()).arg(keys.cancel_channel()).arg(&other_queues);
-        let reply = self
-            .session
-            .send_to_replicas(&keys.stream, &eval, replicas)
-            .map_err(|error| Error::call(format!("{} batch {id}", change.name()), error))?;
+        let sent = self.send(replicas, id, change, &other_queues);
+        if matches!(change, BatchChange::Open(_))
+            && sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::Unknown)
+        {
+            self.abandon_unopened(id);
+        }
+        let reply = sent?;
 
         // The script replies "done", "finished", "missing", or "cancelled" if it has sealed a batch that was cancelled.
         let has_sealed_cancelled_batch = text(&reply) == Some("cancelled");
@@ -105,6 +108,31 @@ impl BatchStore<'_> {
             None | Some("missing") => None,
             Some(outcome) => Some(outcome == "done"),
         })
+    }
+
+    /// Ends a batch that the server may have opened although the call has failed. Nobody has its handle, so nobody else
+    /// would. It has no members, so no other queue needs to know, and it is not worth another wait for replicas.
+    fn abandon_unopened(&mut self, id: &str) {
+        if let Err(error) = self.send(0, id, &BatchChange::Abandon(Some(0)), &[]) {
+            log::warn!(
+                "{error}; if it was opened, it has no members, and is reported as stuck until you cancel it"
+            );
+        }
+    }
+
+    fn send(
+        &mut self,
+        replicas: u32,
+        id: &str,
+        change: &BatchChange,
+        other_queues: &[String],
+    ) -> Result<Value, Error> {
+        let Session { store, keys, .. } = self.session;
+        let mut eval = eval_ending(store, CHANGE_BATCH, &[]);
+        eval.arg(change.name()).arg(id).arg(change.value()).arg(keys.cancel_channel()).arg(other_queues);
+        self.session
+            .send_to_replicas(&keys.stream, &eval, replicas)
+            .map_err(|error| Error::call(format!("{} batch {id}", change.name()), error))
     }
 
     /// Reads at most `limit` unfinished batches. Only those still have a record of their final task.
