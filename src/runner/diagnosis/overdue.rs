@@ -213,8 +213,8 @@ fn idle_batch(queue: &QueueView<'_>, IdleBatch { info, changed_at }: &IdleBatch)
     let Some(total) = info.total else {
         return (idle >= UNSEALED_FOR && !info.is_cancelled).then(|| {
             problem
-                .cause(format!("The batch {id} was never sealed: its dispatcher may have crashed. Its final task will not run."))
-                .advice("If its dispatcher is gone, end it with queue cancel, and dispatch it again. See the batch:")
+                .cause(format!("The batch {id} was never sealed: its dispatcher may have crashed, or a failover has lost the seal. Its final task will not run."))
+                .advice("If its dispatcher is gone or done, end it with queue cancel, and dispatch it again. See the batch:")
                 .command(queue.command(QueueAction::Show { id }))
         });
     };
@@ -223,7 +223,7 @@ fn idle_batch(queue: &QueueView<'_>, IdleBatch { info, changed_at }: &IdleBatch)
         return (idle >= queue.stuck_after).then(|| {
             problem
                 .critical_if(true)
-                .cause(format!("The batch {id} waits for {left} that no queue has: deleted, or ended by Go or an older release."))
+                .cause(format!("The batch {id} waits for {left} that no queue has: deleted, lost in a failover, or ended by Go or an older release."))
                 .advice("Cancel it, which counts them as cancelled and runs its final task:")
                 .command(queue.command(QueueAction::CancelLostBatch { id }))
         });

@@ -388,6 +388,27 @@ fn a_batch_is_reported_if_a_member_is_lost_or_it_is_never_sealed() {
 
 #[test]
 #[ignore = "slow"]
+fn the_report_of_a_batch_that_has_lost_an_add_or_its_seal_names_a_failover() {
+    let (shop, step) = (Shop::new(), Task::<u32>::new("step"));
+    let _runner = shop.instance().task(&step, succeed).start().expect("it starts");
+    let mut batch = shop.client.batch(&step, &0).expect("a batch");
+    batch.add(step.clone().queue("other"), &1).expect("an id");
+    // This is what a replica has that has missed the seal, ten minutes later.
+    shop.server.command(&[
+        "ZINCRBY",
+        "shop:queue:expiries:shop",
+        "-601000",
+        &format!("final:{}", batch.id()),
+    ]);
+    shop.reports("stuck_batch", &["warning", "was never sealed", "failover"]);
+
+    batch.seal().expect("it is sealed");
+    shop.server.command(&["DEL", "shop:other"]);
+    shop.reports("stuck_batch", &["critical", "no queue has", "failover"]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn older_batches_that_were_never_sealed_do_not_hide_one_that_has_lost_a_member() {
     let (shop, step) = (Shop::new(), Task::<u32>::new("step"));
     let _runner = shop.instance().task(&step, succeed).start().expect("it starts");
