@@ -7,7 +7,7 @@ use crate::tables::Results;
 use crate::trial::Figures;
 
 /// Of the best peer's drain rate.
-const EMPTY_TASKS: Goal = Goal::AtLeast(1.1);
+pub const EMPTY_TASKS: Goal = Goal::AtLeast(1.1);
 /// Tasks that wait have an ideal rate, which a peer may reach.
 const WAITING_TASKS: Goal = Goal::AtLeast(0.95);
 /// As a share of the round trip that a row names.
@@ -22,13 +22,17 @@ pub fn drain_ratio(result: &Results) -> String {
     let are_empty = result.scenario.work.is_none();
     let speed = |trial: &Figures| if are_empty { trial.drain_rate } else { trial.drain_rate * trial.task_ms };
 
-    let speeds = medians(result, speed);
-    let best_peer =
-        (FIRST_PEER..speeds.len()).max_by(|&a, &b| speeds[a].total_cmp(&speeds[b])).expect("there are peers");
+    let speeds = result.trials.each_ref().map(|trials| Vec::from_iter(trials.iter().map(speed)));
+    ratio_to_best_peer(&speeds, if are_empty { EMPTY_TASKS } else { WAITING_TASKS })
+}
 
-    let rounds = result.trials[0].iter().zip(&result.trials[best_peer]);
-    let ratios = Vec::from_iter(rounds.map(|(ours, theirs)| speed(ours) / speed(theirs)));
-    ratio_cell(&ratios, Some(if are_empty { EMPTY_TASKS } else { WAITING_TASKS }))
+/// The same from each contender's speed in each round.
+pub fn ratio_to_best_peer(speeds: &[Vec<f64>], goal: Goal) -> String {
+    let peers = speeds[FIRST_PEER..].iter();
+    let best_peer = peers.max_by(|a, b| median(a).total_cmp(&median(b))).expect("there are peers");
+
+    let ratios = Vec::from_iter(speeds[0].iter().zip(best_peer).map(|(ours, theirs)| ours / theirs));
+    ratio_cell(&ratios, Some(goal))
 }
 
 /// Marks a row in which a peer starts delayed tasks sooner.

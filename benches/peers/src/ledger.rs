@@ -78,7 +78,12 @@ impl Ledger {
     }
 
     pub fn verify(&self) -> Result<()> {
-        let missing = self.starts.iter().filter(|start| start.get().is_none()).count();
+        self.verify_first(self.starts.len())
+    }
+
+    /// For a trial that has dispatched only this many of the tasks that there is room for.
+    pub fn verify_first(&self, tasks: usize) -> Result<()> {
+        let missing = self.starts[..tasks].iter().filter(|start| start.get().is_none()).count();
         let invalid = self.invalid.load(Ordering::Relaxed);
         ensure!(
             missing + invalid == 0,

@@ -16,6 +16,7 @@ mod rate_limit;
 mod short;
 mod tables;
 mod trial;
+mod trickles;
 mod work;
 
 use std::process::ExitCode;
@@ -38,6 +39,7 @@ fn main() -> Result<ExitCode> {
     let sections = [
         Section { rows: empty::scenarios(), measure: empty::measure },
         Section { rows: work::scenarios(), measure: work::measure },
+        Section { rows: trickles::scenarios(), measure: trickles::measure },
         Section { rows: short::scenarios(), measure: short::measure },
         Section { rows: rate_limit::scenarios(), measure: rate_limit::measure },
     ];

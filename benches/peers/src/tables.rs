@@ -45,7 +45,7 @@ fn drain_table(results: &[Results]) {
     }
 }
 
-fn header(title: &str) {
+pub fn header(title: &str) {
     report::header(&[&[title][..], &CONTENDERS.map(|(name, _)| name)].concat());
 }
 
@@ -60,7 +60,7 @@ fn samples(results: &[Results], figure: impl Fn(&Figures) -> f64) -> Vec<Vec<f64
     (0..CONTENDERS.len()).map(of).collect()
 }
 
-fn rate_cells(samples: &[Vec<f64>]) -> Vec<String> {
+pub fn rate_cells(samples: &[Vec<f64>]) -> Vec<String> {
     let cells = medians(samples, f64::max).into_iter().zip(samples).map(|(cell, rates)| {
         let half_range = (percentile(rates, 100) - percentile(rates, 0)) / 2.0;
         format!("{cell} ±{:.0}%", 100.0 * half_range / median(rates))
@@ -83,7 +83,7 @@ fn latency_table(
     }
 }
 
-fn medians(samples: &[Vec<f64>], better: fn(f64, f64) -> f64) -> Vec<String> {
+pub fn medians(samples: &[Vec<f64>], better: fn(f64, f64) -> f64) -> Vec<String> {
     let medians = samples.iter().map(|values| median(values));
     let best = number(medians.clone().reduce(better).expect("there are contenders"));
     medians.map(number).map(|cell| if cell == best { format!("**{cell}**") } else { cell }).collect()

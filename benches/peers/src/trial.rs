@@ -17,16 +17,16 @@ use peers::ledger::{Ledger, Work};
 
 use crate::cpu::{CpuMeter, seconds_of};
 use crate::link::start_proxy;
-use crate::queues::{Payload, Queue};
+use crate::queues::{Payload, QUEUE, Queue};
 
 /// Tasks dispatched before timing starts, which open connections and load scripts.
 const WARM_UP: usize = 20;
 /// Tasks per bulk call.
-const BULK: usize = 1000;
+pub const BULK: usize = 1000;
 /// About 500 tasks a second. Not a whole number of milliseconds, so that no timer stays in step with it.
 const INTERVAL: Duration = Duration::from_micros(2030);
 const DELAY: Duration = Duration::from_millis(200);
-const TIMEOUT: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy)]
 pub struct Scenario {
@@ -111,7 +111,7 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
     let ledger = Arc::new(Ledger::new(tasks, scenario.padding).with_work(scenario.work));
     let payload = |id| Payload { id, padding: "x".repeat(scenario.padding) };
 
-    let producer = queue.producer(&url)?;
+    let producer = queue.producer(&url, QUEUE)?;
     warm_up.try_for_each(|id| producer.dispatch(payload(id)))?;
     let from = Instant::now();
     single.try_for_each(|id| producer.dispatch(payload(id)))?;
@@ -123,12 +123,12 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
         producer.dispatch_many((first..first + BULK).map(payload).collect())?;
     }
     let bulk_rate = rate(sizes.bulk, from.elapsed());
-    ensure!(queue.unfinished(&mut admin) == backlog as i64, "Redis does not hold every dispatched task");
+    let mut unfinished = || queue.unfinished(&mut admin, QUEUE);
+    ensure!(unfinished() == backlog as i64, "Redis does not hold every dispatched task");
 
-    let stop = queue.start_workers(&url, scenario.workers, Arc::clone(&ledger))?;
+    let stop = queue.start_workers(&url, &[QUEUE], scenario.workers, Arc::clone(&ledger))?;
     let (cpu, redis_before) = (CpuMeter::start()?, seconds_of(server.pid())?);
-    let drained =
-        wait_for("the backlog to drain", || (queue.unfinished(&mut admin) == 0).then(Instant::now))?;
+    let drained = wait_for("the backlog to drain", || (unfinished() == 0).then(Instant::now))?;
     let (cores, redis_seconds) = (cpu.busy_cores()?, seconds_of(server.pid())? - redis_before);
     let task_ms = ledger.mean_length().unwrap_or_default().as_secs_f64() * 1e3;
     let first_start = (0..backlog).filter_map(|id| ledger.start_of(id)).min().context("no task ran")?;
@@ -138,7 +138,7 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
     let pickup_ms = latencies(&ledger, immediate, Duration::ZERO, |id| producer.dispatch(payload(id)))?;
     let lateness_ms = latencies(&ledger, delayed, DELAY, |id| producer.dispatch_after(payload(id), DELAY))?;
 
-    wait_for("the last acknowledgement", || (queue.unfinished(&mut admin) == 0).then_some(()))?;
+    wait_for("the last acknowledgement", || (unfinished() == 0).then_some(()))?;
     stop()?;
     ledger.verify()?;
     Ok(Figures {

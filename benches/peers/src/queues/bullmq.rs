@@ -13,22 +13,28 @@ use tokio::runtime::Runtime;
 use harness::Admin;
 use peers::ledger::Ledger;
 
-use super::{Payload, Producer, QUEUE, Queue, StopWorkers, TASK, producer_runtime};
+use super::{Payload, Producer, Queue, StopWorkers, TASK, producer_runtime};
 
 pub struct BullMq;
 
 impl Queue for BullMq {
-    fn producer(&self, url: &str) -> Result<Box<dyn Producer>> {
+    fn producer(&self, url: &str, queue: &str) -> Result<Box<dyn Producer>> {
         let runtime = producer_runtime()?;
         let options = QueueOptions { connection: connection(url), ..Default::default() };
         Ok(Box::new(Client {
-            queue: runtime.block_on(bullmq::Queue::with_options(QUEUE, options))?,
+            queue: runtime.block_on(bullmq::Queue::with_options(queue, options))?,
             runtime,
         }))
     }
 
-    fn start_workers(&self, url: &str, workers: usize, ledger: Arc<Ledger>) -> Result<StopWorkers> {
-        let options = WorkerOptions {
+    fn start_workers(
+        &self,
+        url: &str,
+        queues: &[&str],
+        workers: usize,
+        ledger: Arc<Ledger>,
+    ) -> Result<StopWorkers> {
+        let options = || WorkerOptions {
             connection: connection(url),
             concurrency: workers,
             remove_on_complete: Some(RemoveOnFinish::Bool(true)),
@@ -44,16 +50,22 @@ impl Queue for BullMq {
             }
         };
         let runtime = Runtime::new()?;
-        let worker = runtime.block_on(Worker::with_options(QUEUE, processor, options))?;
+        let mut started = Vec::new();
+        for queue in queues {
+            started.push(runtime.block_on(Worker::with_options(queue, processor.clone(), options()))?);
+        }
         // No job is active by then, and a longer timeout would only wait for the blocking read to end.
-        Ok(Box::new(move || Ok(runtime.block_on(async move { worker.close(0).await })?)))
+        Ok(Box::new(move || {
+            let close = |worker: Worker| runtime.block_on(async move { worker.close(0).await });
+            Ok(started.into_iter().try_for_each(close)?)
+        }))
     }
 
-    fn unfinished(&self, admin: &mut Admin) -> i64 {
+    fn unfinished(&self, admin: &mut Admin, queue: &str) -> i64 {
         // In this order, a job that moves between the two calls is not missed.
         ["wait", "active"]
             .iter()
-            .map(|list| admin.command(&["LLEN", &format!("bull:{QUEUE}:{list}")]).int())
+            .map(|list| admin.command(&["LLEN", &format!("bull:{queue}:{list}")]).int())
             .sum()
     }
 }

@@ -10,23 +10,29 @@ use tokio_util::sync::CancellationToken;
 use harness::Admin;
 use peers::ledger::Ledger;
 
-use super::{Payload, Producer, QUEUE, Queue, StopWorkers, producer_runtime};
+use super::{Payload, Producer, Queue, StopWorkers, producer_runtime};
 
 pub struct ChasquiMq;
 
 impl Queue for ChasquiMq {
-    fn producer(&self, url: &str) -> Result<Box<dyn Producer>> {
+    fn producer(&self, url: &str, queue: &str) -> Result<Box<dyn Producer>> {
         let runtime = producer_runtime()?;
-        let config = ProducerConfig { queue_name: QUEUE.into(), ..Default::default() };
+        let config = ProducerConfig { queue_name: queue.into(), ..Default::default() };
         Ok(Box::new(Client {
             producer: runtime.block_on(chasquimq::Producer::connect(url, config))?,
             runtime,
         }))
     }
 
-    fn start_workers(&self, url: &str, workers: usize, ledger: Arc<Ledger>) -> Result<StopWorkers> {
-        let config = ConsumerConfig {
-            queue_name: QUEUE.into(),
+    fn start_workers(
+        &self,
+        url: &str,
+        queues: &[&str],
+        workers: usize,
+        ledger: Arc<Ledger>,
+    ) -> Result<StopWorkers> {
+        let config = |queue: &str| ConsumerConfig {
+            queue_name: queue.into(),
             concurrency: workers,
             events_enabled: false,
             batch: 256,
@@ -42,15 +48,17 @@ impl Queue for ChasquiMq {
             }
         };
         let (runtime, shutdown) = (Runtime::new()?, CancellationToken::new());
-        let consumer = runtime.spawn(Consumer::new(url, config).run(handler, shutdown.clone()));
+        let consumers = Vec::from_iter(queues.iter().map(|queue| {
+            runtime.spawn(Consumer::new(url, config(queue)).run(handler.clone(), shutdown.clone()))
+        }));
         Ok(Box::new(move || {
             shutdown.cancel();
-            Ok(runtime.block_on(consumer)??)
+            consumers.into_iter().try_for_each(|consumer| Ok(runtime.block_on(consumer)??))
         }))
     }
 
-    fn unfinished(&self, admin: &mut Admin) -> i64 {
-        admin.command(&["XLEN", &format!("{{chasqui:{QUEUE}}}:stream")]).int()
+    fn unfinished(&self, admin: &mut Admin, queue: &str) -> i64 {
+        admin.command(&["XLEN", &format!("{{chasqui:{queue}}}:stream")]).int()
     }
 }
 

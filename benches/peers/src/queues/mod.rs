@@ -23,7 +23,8 @@ pub const CONTENDERS: [(&str, &dyn Queue); 4] = [
 /// The contenders before this index are taskrunner.
 pub const FIRST_PEER: usize = 2;
 
-const QUEUE: &str = "bench";
+/// The queue of the backlog.
+pub const QUEUE: &str = "bench";
 const TASK: &str = "record";
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -34,11 +35,18 @@ pub struct Payload {
 
 pub type StopWorkers = Box<dyn FnOnce() -> Result<()>>;
 
-pub trait Queue {
-    fn producer(&self, url: &str) -> Result<Box<dyn Producer>>;
-    fn start_workers(&self, url: &str, workers: usize, ledger: Arc<Ledger>) -> Result<StopWorkers>;
+pub trait Queue: Sync {
+    fn producer(&self, url: &str, queue: &str) -> Result<Box<dyn Producer>>;
+    /// taskrunner shares the workers among the queues. A consumer of a peer serves one queue, so each gets that many.
+    fn start_workers(
+        &self,
+        url: &str,
+        queues: &[&str],
+        workers: usize,
+        ledger: Arc<Ledger>,
+    ) -> Result<StopWorkers>;
     /// How many tasks Redis holds as waiting or unacknowledged.
-    fn unfinished(&self, admin: &mut Admin) -> i64;
+    fn unfinished(&self, admin: &mut Admin, queue: &str) -> i64;
 }
 
 /// Each call returns once Redis has confirmed it.

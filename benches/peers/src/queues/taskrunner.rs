@@ -9,7 +9,7 @@ use taskrunner::runner::{self, Client, Context, TaskRunner};
 use harness::Admin;
 use peers::ledger::Ledger;
 
-use super::{Payload, Producer, QUEUE, Queue, StopWorkers, TASK};
+use super::{Payload, Producer, Queue, StopWorkers, TASK};
 
 const GROUP: &str = "peers";
 
@@ -20,19 +20,28 @@ pub enum Taskrunner {
 }
 
 impl Queue for Taskrunner {
-    fn producer(&self, url: &str) -> Result<Box<dyn Producer>> {
+    fn producer(&self, url: &str, queue: &str) -> Result<Box<dyn Producer>> {
         Ok(Box::new(
-            Client::builder(url, GROUP).queue(runner::Queue::new(GROUP, QUEUE)).task(TASK).connect()?,
+            Client::builder(url, GROUP).queue(runner::Queue::new(GROUP, queue)).task(TASK).connect()?,
         ))
     }
 
-    fn start_workers(&self, url: &str, workers: usize, ledger: Arc<Ledger>) -> Result<StopWorkers> {
-        let builder = match self {
+    fn start_workers(
+        &self,
+        url: &str,
+        queues: &[&str],
+        workers: usize,
+        ledger: Arc<Ledger>,
+    ) -> Result<StopWorkers> {
+        let mut builder = match self {
             Self::Defaults => TaskRunner::builder(url, GROUP),
             Self::TwoFetchers => TaskRunner::builder(url, GROUP).batch(100).fetchers(2),
         };
+        for queue in &queues[1..] {
+            builder = builder.add_queue(runner::Queue::new(GROUP, *queue));
+        }
         let runner = builder
-            .queue(runner::Queue::new(GROUP, QUEUE))
+            .queue(runner::Queue::new(GROUP, queues[0]))
             .workers(workers.try_into()?)
             .task(TASK, move |_: &Context, payload: Payload| {
                 ledger.run(payload.id, &payload.padding);
@@ -42,8 +51,8 @@ impl Queue for Taskrunner {
         Ok(Box::new(move || Ok(runner.stop(Duration::from_secs(10))?)))
     }
 
-    fn unfinished(&self, admin: &mut Admin) -> i64 {
-        admin.command(&["XLEN", &format!("{GROUP}:{QUEUE}")]).int()
+    fn unfinished(&self, admin: &mut Admin, queue: &str) -> i64 {
+        admin.command(&["XLEN", &format!("{GROUP}:{queue}")]).int()
     }
 }
 
