@@ -12,11 +12,11 @@ use crate::link::{Distance, Link};
 
 const QUEUES: usize = 100;
 /// How long an idle runner has had no task.
-const REST: Duration = Duration::from_secs(1);
+const REST: Duration = Duration::from_secs(3);
 
 #[derive(Clone, Copy, PartialEq)]
 enum Moment {
-    /// After one task in each queue, and a rest.
+    /// After one task and a rest.
     Idle,
     JustStarted,
 }
@@ -33,7 +33,7 @@ pub(crate) fn measure(distances: [Distance; 2]) {
 fn trial(moment: Moment, link: &Link) -> String {
     let client = Client::builder(&link.near, "bench").connect().expect("valid options");
     let task = Task::<usize>::new("task");
-    let ledger = Ledger::new(QUEUES);
+    let ledger = Ledger::new(1);
     let recorded = Arc::clone(&ledger);
     let mut builder = TaskRunner::builder(&link.far, "bench").task(&task, move |_: &Context, number| {
         recorded.record(number);
@@ -42,15 +42,12 @@ fn trial(moment: Moment, link: &Link) -> String {
 
     // Number 0 is the main queue.
     for number in 1..QUEUES {
-        builder = builder.add_queue(queue(number).as_str());
+        builder = builder.add_queue(format!("queue-{number}").as_str());
     }
     let runner = builder.start().expect("it starts");
     if moment == Moment::Idle {
         task.dispatch(&client, &0).expect("it is dispatched");
-        for number in 1..QUEUES {
-            task.prepare(&client).queue(queue(number)).send(&number).expect("it is dispatched");
-        }
-        ledger.wait_for(QUEUES);
+        ledger.wait_for(1);
         thread::sleep(REST);
     }
 
@@ -66,8 +63,4 @@ fn trial(moment: Moment, link: &Link) -> String {
         assert_eq!(instances, 0, "a stopped instance is still registered");
     }
     seconds + &report::mark(result.is_ok(), "no error")
-}
-
-fn queue(number: usize) -> String {
-    format!("queue-{number}")
 }
