@@ -383,7 +383,7 @@ impl Sentinels {
             let seconds = until.time_left().as_secs() + 1;
             text += &format!(
                 "; unless the silent ones return, {server} stays outvoted for another {seconds}s, or until this \
-                 process restarts"
+                 process restarts; but that server may be stale, and then the tasks that reach it are lost"
             );
         }
         format!("the Sentinels disagree about the primary {:?}: {text}", self.primary)

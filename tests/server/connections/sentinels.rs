@@ -69,7 +69,8 @@ fn check_waits_for_a_distant_sentinel_that_asks_for_a_password() {
     let lines = format!("requirepass hunter2\nsentinel monitor {MASTER} 127.0.0.1 {} 2\n", primary.port());
     let sentinel = Server::configured(&lines, &["--sentinel"]);
     let sentinels = [(); 3].map(|()| Proxy::to(&sentinel));
-    // A first poll takes three round trips of 200 ms. The proxy does not delay the one that connects.
+    // At a distance of 200 ms, a first poll takes 600 ms: it connects, gets `NOAUTH`, and logs in. The proxy delays only
+    // the last two round trips, in both directions, so 4 * 150 ms is the same.
     sentinels[2].delay(150 * MS);
     let url = url_through(&sentinels).replace("//", "//:hunter2@");
     let findings = RedisStore::open(&url).expect("a good URL").check("g").expect("the server answers");

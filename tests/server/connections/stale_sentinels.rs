@@ -231,7 +231,9 @@ fn the_error_says_when_the_wait_for_a_lone_old_server_ends_and_that_a_restart_en
         let error = client.dispatch("note", &1).expect_err("the old server is outvoted").to_string();
         error.split_once(&wait).map(|(_, rest)| rest.to_owned()).ok_or(error)
     });
-    let (seconds, _) = rest.split_once("s, or until this process restarts").expect(&rest);
+    let (seconds, risk) = rest.split_once("s, or until this process restarts").expect(&rest);
+    // A partition from the real primary looks the same.
+    assert!(risk.contains("may be stale"), "{rest}");
     // A vote lasts for 180 s, and these were cast since the test began.
     let possible = 179 - began.elapsed().as_secs()..=180;
     assert!(possible.contains(&seconds.parse().expect("a number")), "{rest}");
