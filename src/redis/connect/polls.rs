@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crossbeam_channel::{Receiver, bounded};
 use redis::{Cmd, Value, cmd};
 
 use super::Connector;
@@ -33,6 +34,8 @@ const POLL_BACKOFF: Duration = Duration::from_secs(1);
 /// One Sentinel, and the way to reach it.
 struct PolledSentinel {
     connector: Connector,
+    /// For probes. It has the servers' login.
+    server_connector: Connector,
     sentinels: Arc<Sentinels>,
     number: usize,
 }
@@ -41,6 +44,13 @@ struct PolledSentinel {
 struct Opinion {
     vote: Vote,
     stream: Stream,
+}
+
+/// The thread that gets second opinions, so that they delay no poll.
+struct SecondOpinions {
+    thread: Poller,
+    /// Only those whose server works.
+    answers: Receiver<Opinion>,
 }
 
 impl Connector {
@@ -64,7 +74,13 @@ impl Connector {
         let interval = endpoint.poll_interval;
         let connector = Self::new(endpoint, self.usage);
         let lookups = connector.shared.lookups.clone();
-        let sentinel = Arc::new(PolledSentinel { connector, sentinels: Arc::clone(sentinels), number });
+        let server_connector = Self::new(self.endpoint.clone(), self.usage);
+        let sentinel = Arc::new(PolledSentinel {
+            connector,
+            server_connector,
+            sentinels: Arc::clone(sentinels),
+            number,
+        });
         let extra_poll = Arc::new({
             let sentinel = Arc::clone(&sentinel);
             move |end: &Deadline| sentinel.extra_poll(end)
@@ -72,11 +88,19 @@ impl Connector {
 
         let mut first_limit = call.remaining().map(|left| left / 10 * 9);
         let mut kept = None;
+        let mut second_opinions: Option<SecondOpinions> = None;
         let thread = Poller::start(interval, move |end| {
             let limit = sentinel.sentinels.requested_poll_limit().clamp(POLL_LIMIT, LONGEST_POLL);
             let limit = first_limit.take().map_or(limit, |first| first.min(limit));
-            let second = if kept.is_some() { sentinel.second_opinion(end) } else { None };
-            sentinel.poll(&mut kept, second, &end.at_most(limit));
+            // It is taken first, so that the poll's answer is the later one.
+            let second = second_opinions.as_ref().and_then(|it| it.answers.try_recv().ok());
+            sentinel.poll(&mut kept, &end.at_most(limit));
+            if let Some(second) = second {
+                sentinel.consider(second, &mut kept);
+            }
+            if kept.is_some() && sentinel.sentinels.claim_second_opinion() {
+                sentinel.request_second_opinion(&mut second_opinions);
+            }
             // Only a poll that succeeds keeps its connection.
             if kept.is_some() { interval } else { POLL_BACKOFF.max(interval) }
         })?;
@@ -85,23 +109,11 @@ impl Connector {
 }
 
 impl PolledSentinel {
-    /// Asks over a new connection, if the Sentinel's server keeps failing. The address may lead to another Sentinel too.
-    fn second_opinion(&self, end: &Deadline) -> Option<Opinion> {
-        if !self.sentinels.claim_second_opinion(self.number) {
-            return None;
-        }
-        // The kept connection decides whether the Sentinel is available.
-        let answer = self.ask_over_new_connection(&end.at_most(POLL_LIMIT));
-        answer
-            .inspect_err(|error| log::debug!("could not ask a Sentinel over a new connection: {error}"))
-            .ok()
-    }
-
-    fn poll(&self, kept: &mut Option<Stream>, second: Option<Opinion>, deadline: &Deadline) {
+    fn poll(&self, kept: &mut Option<Stream>, deadline: &Deadline) {
         let Self { sentinels, number, .. } = self;
         let began_at = Instant::now();
         sentinels.set_running_since(*number, Some(began_at));
-        let answer = self.ask(kept, second, deadline);
+        let answer = self.ask(kept, deadline);
         sentinels.set_running_since(*number, None);
 
         match answer {
@@ -126,26 +138,10 @@ impl PolledSentinel {
     }
 
     /// Asks for the primary, over the `kept` connection if that still works. The answer's connection is left there.
-    fn ask(
-        &self,
-        kept: &mut Option<Stream>,
-        second: Option<Opinion>,
-        deadline: &Deadline,
-    ) -> Result<PollResult, CallError> {
+    fn ask(&self, kept: &mut Option<Stream>, deadline: &Deadline) -> Result<PollResult, CallError> {
         let own = kept.take().and_then(|stream| self.ask_over(stream, &deadline.at_most(KEPT_LIMIT)).ok());
-        let (opinion, is_same_connection) = match (own, second) {
-            (Some(own), Some(second)) if self.sentinels.prefers(self.number, &second.vote, &own.vote) => {
-                log::info!(
-                    "{} keeps failing, so the poll of {} moves to another Sentinel there, which names {}",
-                    own.vote.server,
-                    self.sentinels.servers[self.number].address,
-                    second.vote.server
-                );
-                (second, false)
-            }
-            (Some(own), _) => (own, true),
-            (None, _) => (self.ask_over_new_connection(deadline)?, false),
-        };
+        let is_same_connection = own.is_some();
+        let opinion = own.map_or_else(|| self.ask_over_new_connection(deadline), Ok)?;
         *kept = Some(opinion.stream);
         Ok(PollResult::Named { vote: opinion.vote, is_same_connection })
     }
@@ -163,6 +159,58 @@ impl PolledSentinel {
             let vote = handshake.ask(&self.sentinels.primary)?;
             Ok(Opinion { vote, stream: handshake.stream })
         })
+    }
+}
+
+/// Second opinions. The address may lead to another Sentinel too.
+impl PolledSentinel {
+    /// Wakes the thread that asks. The first request starts it.
+    fn request_second_opinion(self: &Arc<Self>, running: &mut Option<SecondOpinions>) {
+        if let Some(running) = running {
+            running.thread.poll_now();
+            return;
+        }
+        let sentinel = Arc::clone(self);
+        let (sender, answers) = bounded(1);
+        let started = Poller::start(Duration::ZERO, move |end| {
+            match sentinel.second_opinion(end) {
+                // If the poll has not taken the last one yet, that one will do.
+                Ok(Some(second)) => drop(sender.try_send(second)),
+                Ok(None) => {}
+                Err(error) => log::debug!("got no second opinion on the primary: {error}"),
+            }
+            Duration::MAX
+        });
+        match started {
+            Ok(thread) => *running = Some(SecondOpinions { thread, answers }),
+            Err(error) => log::debug!("could not start a thread to ask another Sentinel: {error}"),
+        }
+    }
+
+    /// Asks over a new connection. Returns the answer if it is preferable and its server works.
+    fn second_opinion(&self, end: &Deadline) -> Result<Option<Opinion>, CallError> {
+        let second = self.ask_over_new_connection(&end.at_most(POLL_LIMIT))?;
+        if !self.sentinels.prefers(&second.vote) {
+            return Ok(None);
+        }
+        self.server_connector.probe(&second.vote.server, &end.at_most(POLL_LIMIT))?;
+        Ok(Some(second))
+    }
+
+    /// Moves the poll to the connection of the `second` opinion, if that is still preferable.
+    fn consider(&self, second: Opinion, kept: &mut Option<Stream>) {
+        let Opinion { vote, stream } = second;
+        if !self.sentinels.prefers(&vote) {
+            return;
+        }
+        log::info!(
+            "the server that {} named keeps failing, so the poll moves to another Sentinel there, which names {}",
+            self.sentinels.servers[self.number].address,
+            vote.server
+        );
+        *kept = Some(stream);
+        let named = PollResult::Named { vote, is_same_connection: false };
+        self.sentinels.record(self.number, Instant::now(), named, None);
     }
 }
 

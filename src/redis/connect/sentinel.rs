@@ -133,7 +133,7 @@ impl Connector {
     }
 
     /// Connects with the last credentials, and asks for new ones only if those are refused. The server may be gone for good.
-    fn probe(&self, server: &Address, deadline: &Deadline) -> Result<Connected, CallError> {
+    pub(super) fn probe(&self, server: &Address, deadline: &Deadline) -> Result<Connected, CallError> {
         if let Some(last) = self.shared.login.as_ref().and_then(|login| login.last_credentials()) {
             let result = self.log_in(server, Some(last), deadline);
             if !result.as_ref().is_err_and(CallError::is_login_refused) {

@@ -102,7 +102,7 @@ impl Poller {
     }
 
     /// Ends the present pause, or skips the next one.
-    fn poll_now(&self) {
+    pub(in crate::redis) fn poll_now(&self) {
         // A full channel means that somebody else has asked already.
         self.wake.try_send(()).ok();
     }

@@ -17,8 +17,8 @@ mod second_opinion;
 pub(in crate::redis) mod votes;
 
 use self::rule::Rule;
-use self::second_opinion::TrackRecord;
-use self::votes::{PollResult, Votes};
+use self::second_opinion::Outage;
+use self::votes::{PollResult, Vote, Votes};
 use super::server::Address;
 use crate::base::Instant;
 
@@ -26,8 +26,9 @@ use crate::base::Instant;
 #[derive(Debug)]
 pub(in crate::redis) struct PrimaryChoice<C> {
     votes: Votes,
-    /// For each Sentinel.
-    track_records: Vec<TrackRecord>,
+    /// If the URL has one address: the last vote whose server has worked, or a failover that was announced from there.
+    proven: Option<Vote>,
+    outage: Outage,
     connections: Vec<OpenConnection<C>>,
 }
 
@@ -43,8 +44,12 @@ struct OpenConnection<C> {
 
 impl<C> PrimaryChoice<C> {
     pub(in crate::redis) fn new(votes: Votes) -> Self {
-        let track_records = vec![TrackRecord::default(); votes.sentinel_count()];
-        Self { votes, track_records, connections: Vec::new() }
+        Self { votes, proven: None, outage: Outage::default(), connections: Vec::new() }
+    }
+
+    /// What a forked child starts with. It has no connections, but is as safe from stale Sentinels as its parent.
+    pub(in crate::redis) fn for_child(&self) -> Self {
+        Self { proven: self.proven.clone(), ..Self::new(self.votes.clone()) }
     }
 
     pub(in crate::redis) fn votes(&self) -> &Votes {
@@ -57,7 +62,7 @@ impl<C> PrimaryChoice<C> {
         if let PollResult::Named { vote, is_same_connection } = &result
             && self.votes.of(sentinel) != Some(vote)
         {
-            self.track_records[sentinel].note_vote(self.votes.of(sentinel), vote, *is_same_connection);
+            self.note_vote(vote, *is_same_connection);
             self.forget_failure(&vote.server);
         }
         self.votes.record(sentinel, result, now);
@@ -76,7 +81,7 @@ impl<C> PrimaryChoice<C> {
 
     /// Records that this server has accepted a connection as a primary.
     pub(in crate::redis) fn note_working(&mut self, server: &Address) {
-        self.track_records_of(server).for_each(TrackRecord::note_success);
+        self.note_success(server);
         if Rule::FallbackEnds.applies() {
             self.forget_failure(server);
         }
@@ -100,7 +105,6 @@ impl<C> PrimaryChoice<C> {
 
 #[cfg(test)]
 mod tests {
-    use super::votes::Vote;
     use super::*;
 
     #[test]

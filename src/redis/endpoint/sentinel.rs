@@ -90,7 +90,8 @@ enum TroubleNews {
 /// For the polling threads.
 impl Sentinels {
     pub(in crate::redis) fn new(servers: Vec<Server>, primary: String) -> Self {
-        let answers = PerProcess::new(Mutex::new(Answers::new(Votes::new(servers.len()))));
+        let answers =
+            PerProcess::new(Mutex::new(Answers::new(PrimaryChoice::new(Votes::new(servers.len())))));
         Self { servers, primary, answers, pollers: PerProcess::default() }
     }
 
@@ -119,14 +120,14 @@ impl Sentinels {
         self.answers().polls[number].running_since = since;
     }
 
-    /// Whether this Sentinel's next poll should also ask over a new connection.
-    pub(in crate::redis) fn claim_second_opinion(&self, number: usize) -> bool {
-        self.answers().choice.claim_second_opinion(number)
+    /// Whether to ask the only address over a new connection now.
+    pub(in crate::redis) fn claim_second_opinion(&self) -> bool {
+        self.answers().choice.claim_second_opinion()
     }
 
-    /// Whether that `second` answer replaces the later one over the `kept` connection.
-    pub(in crate::redis) fn prefers(&self, number: usize, second: &Vote, kept: &Vote) -> bool {
-        self.answers().choice.prefers(number, second, kept)
+    /// Whether that `second` answer should replace the vote, provided that its server works.
+    pub(in crate::redis) fn prefers(&self, second: &Vote) -> bool {
+        self.answers().choice.prefers(second)
     }
 
     /// Records the result of a poll, and closes the connections to a server that it replaces.
@@ -215,8 +216,10 @@ impl Sentinels {
     /// A forked child keeps the votes, which protect it while Sentinels restart.
     fn answers(&self) -> MutexGuard<'_, Answers> {
         locked(self.answers.get_or(|inherited| {
-            let votes = inherited.try_lock().map(|answers| answers.choice.votes().clone());
-            Mutex::new(Answers::new(votes.unwrap_or_else(|_| Votes::new(self.servers.len()))))
+            let choice = inherited.try_lock().map(|answers| answers.choice.for_child());
+            Mutex::new(Answers::new(
+                choice.unwrap_or_else(|_| PrimaryChoice::new(Votes::new(self.servers.len()))),
+            ))
         }))
     }
 }
@@ -391,10 +394,10 @@ impl Sentinels {
 }
 
 impl Answers {
-    fn new(votes: Votes) -> Self {
+    fn new(choice: PrimaryChoice<Closer>) -> Self {
         Self {
-            polls: vec![PollState::default(); votes.sentinel_count()],
-            choice: PrimaryChoice::new(votes),
+            polls: vec![PollState::default(); choice.votes().sentinel_count()],
+            choice,
             waiters: Vec::new(),
             extra_polls_at: None,
             disagreement: Trouble::default(),

@@ -1,5 +1,7 @@
 //! One address leads to several Sentinels, as a Kubernetes Service does.
 
+use std::io::{ErrorKind, Read};
+use std::net::TcpListener;
 use std::time::{Duration, Instant};
 
 use harness::electors::{leads, side_by_side};
@@ -71,4 +73,52 @@ fn an_outage_leads_to_no_stale_sentinel_and_to_few_connections() {
         eventually(CAP, || client.dispatch("note", &2));
         assert_eq!(stale.command(&["KEYS", "*"]).list(), []);
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_outage_leads_to_no_old_sentinel_with_a_higher_epoch_and_a_dead_server() {
+    let (mut primary, mut gone) = (Server::start(), Server::start());
+    gone.kill();
+    let (rebuilt, old) = (sentinel_of(&primary, 0), sentinel_of(&gone, 7));
+    let service = Proxy::to(&rebuilt);
+    let client = client_of(store_at(&service));
+    client.dispatch("note", &0).expect("it is dispatched");
+
+    service.retarget(old.address());
+    let before = service.traffic().connections;
+    primary.kill();
+    // The second connection shows that the answer over the first has been judged.
+    wait_until(|| {
+        client.dispatch("note", &1).expect_err("the primary is away");
+        service.traffic().connections >= before + 2
+    });
+
+    primary.restart();
+    eventually(CAP, || client.dispatch("note", &2));
+}
+
+#[test]
+#[ignore = "slow"]
+fn polls_go_on_while_a_new_connection_gets_no_answer() {
+    let mut primary = Server::start();
+    let good = sentinel_of(&primary, 0);
+    let service = Proxy::to(&good);
+    let client = client_of(store_at(&service));
+    client.dispatch("note", &0).expect("it is dispatched");
+
+    let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    silent.set_nonblocking(true).expect("a socket");
+    service.retarget(silent.local_addr().expect("it is bound"));
+    primary.kill();
+    let (mut unanswered, _) = eventually(CAP, || {
+        client.dispatch("note", &1).expect_err("the primary is away");
+        silent.accept()
+    });
+
+    // This call waits for a poll before it fails.
+    client.dispatch("note", &2).expect_err("the primary is away");
+    unanswered.set_nonblocking(true).expect("a socket");
+    let end = unanswered.read_to_end(&mut Vec::new()).map_err(|error| error.kind());
+    assert_eq!(end, Err(ErrorKind::WouldBlock), "the poll has waited until the new connection was given up");
 }

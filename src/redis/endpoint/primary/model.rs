@@ -25,7 +25,7 @@ const ALIAS: usize = 3;
 
 type Story = fn(&mut StdRng) -> Verdict;
 
-const SET_UPS: [(&str, Story); 25] = [
+const SET_UPS: [(&str, Story); 30] = [
     ("an outage beside a stale Sentinel", outage_beside_a_stale_sentinel),
     ("good Sentinels that restart", good_sentinels_restart),
     ("distant good Sentinels", distant_good_sentinels),
@@ -50,7 +50,12 @@ const SET_UPS: [(&str, Story); 25] = [
     ("one address, and a Sentinel that learns only the epoch", the_polled_sentinel_learns_only_the_epoch),
     ("one address, and an outage beside a stale Sentinel", outage_behind_one_address),
     ("one address, and a promoted server that fails", failed_promotion_behind_one_address),
-    ("one address, and a long outage", an_outage_costs_few_connections),
+    ("one address, and a fork during an outage", fork_during_an_outage),
+    ("one address, and a failover heard over a new connection", failover_over_a_new_connection),
+    ("one address, and a start during an outage", a_start_during_an_outage_can_end_on_a_stale_server),
+    ("one address, and a promotion after a second opinion", promotion_after_a_second_opinion),
+    ("one address, and an old Sentinel after a rebuild", outage_beside_a_dead_server_with_a_higher_epoch),
+    ("a long outage", an_outage_costs_few_connections),
 ];
 
 thread_local! {
@@ -77,7 +82,7 @@ fn each_set_up_gets_its_server() {
 
 #[test]
 fn the_model_fails_without_any_one_rule() {
-    let cases: [(&[Rule], Story); 14] = [
+    let cases: [(&[Rule], Story); 15] = [
         (&[Rule::OutvotedIsBarred], random_faults),
         (&[Rule::AliasIsNotOutvoted], only_an_alias_is_reachable),
         (&[Rule::AliasIsConfirmed], an_alias_leads_elsewhere),
@@ -90,7 +95,8 @@ fn the_model_fails_without_any_one_rule() {
         (&[Rule::HearsAll], one_knows_of_a_failover),
         (&[Rule::FirstWaitsLonger], distant_good_sentinels),
         (&[Rule::AsksAgain], a_poll_lands_on_a_placeholder),
-        (&[Rule::NewerVoteStays], outage_behind_one_address),
+        (&[Rule::NewerVoteStays], failover_over_a_new_connection),
+        (&[Rule::ProofFollowsFailover], failed_promotion_behind_one_address),
         (&[Rule::ProvenVoteStays], outage_behind_one_address),
     ];
     for (rules, story) in cases {
@@ -455,28 +461,96 @@ fn outage_behind_one_address(rng: &mut StdRng) -> Verdict {
 }
 
 fn failed_promotion_behind_one_address(rng: &mut StdRng) -> Verdict {
-    let mut world = behind_one_address(&[(REAL, 1), (STALE, 0)], rng);
+    let mut world = behind_one_address(&[(REAL, 1), (REAL, 1), (STALE, 0)], rng);
+    settles_on(REAL, &mut world)?;
+    world.site.url[0] = vec![0, 1, 2];
+    world.site.sentinels[0].names = (PROMOTED, 2);
+    waits_for(PROMOTED, &mut world, rng)
+}
+
+fn fork_during_an_outage(rng: &mut StdRng) -> Verdict {
+    let mut world = behind_one_address(&[(REAL, 0), (STALE, 0)], rng);
+    settles_on(REAL, &mut world)?;
+    world.site.servers[REAL] = Dead;
+    world.clients[0].fork();
+    world.run(1000)?;
+    world.site.url[0] = vec![0, 1];
+    waits_for(REAL, &mut world, rng)
+}
+
+fn failover_over_a_new_connection(rng: &mut StdRng) -> Verdict {
+    let mut world = behind_one_address(&[(REAL, 1), (REAL, 1), (STALE, 0)], rng);
+    settles_on(REAL, &mut world)?;
+    // Without epochs, a dead promoted server beside a working old one looks like a placeholder.
+    if world.site.sentinels[0].hides_epoch {
+        world.site.servers[REAL] = Dead;
+    }
+    world.site.servers[PROMOTED] = Dead;
+    world.site.sentinels[0].restart((PROMOTED, 2));
+    world.run(1000)?;
+    world.site.url[0] = vec![0, 1, 2];
+    waits_for(PROMOTED, &mut world, rng)
+}
+
+/// A new process cannot tell a primary that is down from a placeholder, except by the epoch. The guide says so.
+fn a_start_during_an_outage_can_end_on_a_stale_server(rng: &mut StdRng) -> Verdict {
+    let good = (REAL, rng.random_range(0..=1));
+    let mut world = behind_one_address(&[good, good, (STALE, 0)], rng);
+    world.site.url[0] = vec![0, 1, 2];
+    world.site.servers[REAL] = Dead;
+    world.start_client(0);
+    world.run(SETTLES_IN)?;
+    world.site.servers[REAL] = Up;
+    let shows_newer_epoch = world.site.sentinels[0].answer().1 > 0;
+    all_use_within(SETTLES_IN, if shows_newer_epoch { REAL } else { STALE }, &mut world)
+}
+
+fn promotion_after_a_second_opinion(rng: &mut StdRng) -> Verdict {
+    let mut world = behind_one_address(&[(REAL, 1); 2], rng);
+    world.site.url[0] = vec![0, 1];
+    world.site.servers[REAL] = Dead;
+    world.start_client(0);
+    while world.clients[0].connections_to_sentinels() < 2 && world.site.now < SETTLES_IN {
+        world.run(TICK)?;
+    }
+    world.site.sentinels[0].names = (PROMOTED, 2);
+    all_use_within(1500, PROMOTED, &mut world)
+}
+
+fn outage_beside_a_dead_server_with_a_higher_epoch(rng: &mut StdRng) -> Verdict {
+    let mut world = behind_one_address(&[(REAL, 0), (STALE, 7)], rng);
+    world.site.servers[STALE] = if rng.random() { Stalled } else { Dead };
     settles_on(REAL, &mut world)?;
     world.site.url[0] = vec![0, 1];
-    world.site.sentinels[0].names = (PROMOTED, 2);
-    world.site.servers[PROMOTED] = if rng.random() { Stalled } else { Dead };
+    waits_for(REAL, &mut world, rng)
+}
+
+/// Takes this server away for a while. The client must use no other meanwhile, and then return to it.
+fn waits_for(server: usize, world: &mut World, rng: &mut StdRng) -> Verdict {
+    world.site.servers[server] = if rng.random() { Stalled } else { Dead };
     world.run(2 * SETTLES_IN)?;
-    never_used(STALE, &world)
+    if world.clients[0].servers() != [None; 2] {
+        return Err(format!("a client uses {:?}, in {:?}", world.clients[0].servers(), world.site));
+    }
+    world.site.servers[server] = Up;
+    all_use_within(SETTLES_IN, server, world)
 }
 
 fn an_outage_costs_few_connections(rng: &mut StdRng) -> Verdict {
-    let mut world = behind_one_address(&[(REAL, 1)], rng);
+    let addresses = rng.random_range(1..=3);
+    let mut world = world_of(&vec![(REAL, 1); addresses], rng);
     settles_on(REAL, &mut world)?;
     world.site.servers[REAL] = Dead;
     world.run(SETTLES_IN)?;
     world.site.servers[REAL] = Up;
     all_use_within(SETTLES_IN, REAL, &mut world)?;
 
-    // The first one, and as the guide states it, one for each 2 s of the outage.
-    let connections = world.clients[0].connections_to_sentinels() as u64;
-    match connections <= 1 + SETTLES_IN / 2000 {
+    // As the guide states it, a URL's only address gets one more for each 2 s of the outage.
+    let allowed = if addresses == 1 { 1 + SETTLES_IN as usize / 2000 } else { addresses };
+    let connections = world.clients[0].connections_to_sentinels();
+    match connections <= allowed {
         true => Ok(()),
-        false => Err(format!("a client has opened {connections} connections to the Sentinel")),
+        false => Err(format!("a client has opened {connections} connections to {addresses} Sentinels")),
     }
 }
 

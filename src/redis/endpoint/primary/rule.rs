@@ -25,12 +25,14 @@ pub(super) enum Rule {
     HearsAll,
     /// The first connection waits longer while its server lacks a majority, since no earlier votes protect it.
     FirstWaitsLonger,
-    /// While a Sentinel's server keeps failing, its address is asked for a second opinion.
+    /// While the server keeps failing, a URL's only address is asked for a second opinion.
     AsksAgain,
     /// A second opinion with a lower epoch is ignored.
     NewerVoteStays,
-    /// So is one with the same epoch, if the present Sentinel has named a server that worked.
+    /// Once a server has worked, so is one for another server, unless its epoch is higher than that one's.
     ProvenVoteStays,
+    /// If the Sentinel announces a failover from the server that has worked, the promoted one takes that place.
+    ProofFollowsFailover,
 }
 
 impl Rule {

@@ -125,7 +125,7 @@ impl<C> PrimarySearch<C> {
         match &self.stage {
             SearchStage::Asking => {
                 if let Some(server) = self.failed.last() {
-                    choice.track_records_of(server).for_each(|record| record.note_failure(now));
+                    choice.note_failure(server, now);
                 }
                 self.asked_at = now;
                 self.stage = SearchStage::FirstVote;

@@ -1,10 +1,9 @@
 //! Decides when a poll leaves its Sentinel for another one at the same address.
 //!
-//! One address can lead to several Sentinels, as a Kubernetes Service does, and a poll keeps its connection. So while the
-//! server that a Sentinel names keeps failing, the poll also asks over a new connection. That answer is a *second opinion*.
-//! It replaces the address's only vote, so nothing would outvote a stale one.
+//! A URL's only address can lead to several Sentinels, as a Kubernetes Service does, and a poll keeps its connection. So
+//! while the server that its Sentinel names keeps failing, we also ask over a new connection. That answer is a *second
+//! opinion*. It replaces the only vote, so nothing would outvote a stale one.
 
-use std::cmp::Ordering;
 use std::time::Duration;
 
 use super::PrimaryChoice;
@@ -16,69 +15,99 @@ use crate::redis::endpoint::server::Address;
 /// How long a server must fail before each second opinion.
 const FAILS_FOR: Duration = Duration::from_secs(2);
 
-/// How connections have fared with one Sentinel's vote.
-#[derive(Clone, Debug, Default)]
-pub(super) struct TrackRecord {
-    /// Whether its server has worked, or an earlier one from which this Sentinel has announced a failover.
-    is_proven: bool,
-    /// The first failure since the last success or second opinion.
+/// The failures of the only vote's server. They end when it works, or the vote changes.
+#[derive(Debug, Default)]
+pub(super) struct Outage {
+    /// The first failure since the last second opinion.
     failing_since: Option<Instant>,
     needs_second_opinion: bool,
+    has_asked: bool,
 }
 
 impl<C> PrimaryChoice<C> {
-    /// Whether this poll should get a second opinion. If so, the next one takes new failures.
-    pub(in crate::redis) fn claim_second_opinion(&mut self, sentinel: usize) -> bool {
-        let record = &mut self.track_records[sentinel];
-        let is_needed = record.needs_second_opinion;
+    /// Whether to get a second opinion now. If so, the next one takes new failures.
+    pub(in crate::redis) fn claim_second_opinion(&mut self) -> bool {
+        let is_needed = self.outage.needs_second_opinion && Rule::AsksAgain.applies();
         if is_needed {
-            record.forget_failures();
+            self.outage = Outage { has_asked: true, ..Outage::default() };
         }
-        is_needed && Rule::AsksAgain.applies()
+        is_needed
     }
 
-    /// Whether the `second` opinion replaces the answer over the `kept` connection.
+    /// Whether the `second` opinion should replace the vote, provided that its server works.
     ///
-    /// The kept one must be the later answer. Otherwise a failover in between would look like another Sentinel.
-    pub(in crate::redis) fn prefers(&self, sentinel: usize, second: &Vote, kept: &Vote) -> bool {
-        let is_credible = match second.epoch.cmp(&kept.epoch) {
-            Ordering::Greater => true,
-            Ordering::Equal => !(self.track_records[sentinel].is_proven && Rule::ProvenVoteStays.applies()),
-            Ordering::Less => !Rule::NewerVoteStays.applies(),
-        };
-        is_credible && second.server != kept.server
+    /// The vote must be the later answer. Otherwise a failover in between would look like another Sentinel.
+    pub(in crate::redis) fn prefers(&self, second: &Vote) -> bool {
+        let Some(present) = self.only_vote() else { return false };
+        let is_older = second.epoch < present.epoch && Rule::NewerVoteStays.applies();
+        let may_be_stale = self.proven.as_ref().is_some_and(|proven| {
+            second.server != proven.server && second.epoch <= proven.epoch && Rule::ProvenVoteStays.applies()
+        });
+        self.outage.has_asked && second.server != present.server && !is_older && !may_be_stale
     }
 
-    /// The track records of the Sentinels that name this server.
-    pub(super) fn track_records_of(&mut self, server: &Address) -> impl Iterator<Item = &mut TrackRecord> {
-        let names_it = |number: usize| self.votes.of(number).is_some_and(|vote| vote.server == *server);
-        let records = self.track_records.iter_mut().enumerate();
-        records.filter(move |(number, _)| names_it(*number)).map(|(_, record)| record)
+    pub(super) fn note_success(&mut self, server: &Address) {
+        if let Some(vote) = self.only_vote().filter(|vote| vote.server == *server) {
+            self.proven = Some(vote.clone());
+            self.outage = Outage::default();
+        }
+    }
+
+    pub(super) fn note_failure(&mut self, server: &Address, now: Instant) {
+        if self.only_vote().is_some_and(|vote| vote.server == *server) {
+            let since = *self.outage.failing_since.get_or_insert(now);
+            self.outage.needs_second_opinion = since + FAILS_FOR <= now;
+        }
+    }
+
+    /// Notes that the `new` vote is about to replace the present one.
+    pub(super) fn note_vote(&mut self, new: &Vote, is_same_connection: bool) {
+        let Some(old) = self.only_vote().filter(|old| old.server != new.server || old.epoch != new.epoch)
+        else {
+            return;
+        };
+        let was_proven = self.proven.as_ref().is_some_and(|proven| proven.server == old.server);
+        if was_proven && new.is_failover_from(old, is_same_connection) && Rule::ProofFollowsFailover.applies()
+        {
+            self.proven = Some(new.clone());
+        }
+        self.outage = Outage::default();
+    }
+
+    /// `None` if the URL has several addresses. Those are second opinions to each other.
+    fn only_vote(&self) -> Option<&Vote> {
+        self.votes.of(0).filter(|_| self.votes.sentinel_count() == 1)
     }
 }
 
-impl TrackRecord {
-    pub(super) fn note_success(&mut self) {
-        self.is_proven = true;
-        self.forget_failures();
-    }
+#[cfg(test)]
+mod tests {
+    use super::super::votes::{PollResult, Votes};
+    use super::*;
 
-    pub(super) fn note_failure(&mut self, now: Instant) {
-        let since = *self.failing_since.get_or_insert(now);
-        self.needs_second_opinion = since + FAILS_FOR <= now;
-    }
+    #[test]
+    fn a_second_opinion_is_void_once_the_vote_changes_or_its_server_works() {
+        let vote =
+            |port| Vote { server: Address::Tcp { host: "redis".to_owned(), port }, epoch: 0, run_id: None };
+        let named = |port| PollResult::Named { vote: vote(port), is_same_connection: true };
+        let now = Instant::from_millis(0);
+        let failing = || {
+            let mut choice = PrimaryChoice::<()>::new(Votes::new(1));
+            choice.record(0, named(1), now);
+            choice.note_failure(&vote(1).server, now);
+            choice.note_failure(&vote(1).server, now + FAILS_FOR);
+            assert!(choice.claim_second_opinion());
+            choice
+        };
+        let newer = Vote { epoch: 1, ..vote(3) };
+        assert!(failing().prefers(&newer));
 
-    /// Starts afresh if the `new` vote has another server or epoch.
-    pub(super) fn note_vote(&mut self, old: Option<&Vote>, new: &Vote, is_same_connection: bool) {
-        if old.is_some_and(|old| old.server == new.server && old.epoch == new.epoch) {
-            return;
-        }
-        let is_failover = old.is_some_and(|old| new.is_failover_from(old, is_same_connection));
-        *self = Self { is_proven: self.is_proven && is_failover, ..Self::default() };
-    }
+        let mut promoted = failing();
+        promoted.record(0, named(2), now + FAILS_FOR);
+        assert!(!promoted.prefers(&vote(1)));
 
-    fn forget_failures(&mut self) {
-        self.failing_since = None;
-        self.needs_second_opinion = false;
+        let mut recovered = failing();
+        recovered.note_working(&vote(1).server);
+        assert!(!recovered.prefers(&newer));
     }
 }

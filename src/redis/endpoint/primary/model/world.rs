@@ -84,6 +84,8 @@ struct ModelPoller {
     begins_at: u64,
     /// The Sentinel of the last poll and its number of restarts, if that poll has succeeded.
     connected_to: Option<(usize, u32)>,
+    /// A second opinion for the next poll, and the connection over which it came.
+    second: Option<(Vote, (usize, u32))>,
     /// How many connections it has opened or tried to open.
     connections: usize,
     /// The last answer and its time. The checks use this, and not what the rules have kept.
@@ -198,6 +200,16 @@ impl ModelClient {
         self.pollers.iter().map(|poller| poller.connections).sum()
     }
 
+    /// Goes on as a forked child, which opens its own connections.
+    pub(super) fn fork(&mut self) {
+        self.choice = self.choice.for_child();
+        self.links = [Link::Closed, Link::Closed];
+        for poller in &mut self.pollers {
+            poller.connected_to = None;
+            poller.second = None;
+        }
+    }
+
     pub(super) fn close(&mut self, link: usize) {
         self.links[link] = Link::Closed;
         self.evict();
@@ -222,7 +234,7 @@ impl ModelClient {
         };
         let kept = poller.connected_to.filter(still_works).map(|(sentinel, _)| sentinel);
         let next = site.url[number][poller.connections % site.url[number].len()];
-        let mut polled = kept.unwrap_or(next);
+        let polled = kept.unwrap_or(next);
         let health = if self.reaches(number) { site.sentinels[polled].health } else { Health::Stalled };
         let takes = if health == Health::Stalled { LIMIT } else { site.sentinels[polled].round_trip };
         if site.now < self.pollers[number].begins_at + takes {
@@ -231,12 +243,6 @@ impl ModelClient {
 
         if kept.is_none() {
             self.pollers[number].connections += 1;
-        } else if self.choice.claim_second_opinion(number) {
-            self.pollers[number].connections += 1;
-            let answers = site.sentinels[next].health == Health::Up;
-            if answers && self.choice.prefers(number, &site.vote_of(next), &site.vote_of(polled)) {
-                polled = next;
-            }
         }
 
         let sentinel = &site.sentinels[polled];
@@ -252,6 +258,34 @@ impl ModelClient {
         poller.connected_to = (health == Health::Up).then_some((polled, sentinel.restarts));
         poller.begins_at = site.now + if health == Health::Up { POLL_PAUSE } else { BACKOFF };
         self.choice.record(number, result, Instant::from_millis(site.now));
+        self.evict();
+        if health == Health::Up {
+            self.consider_second_opinion(number, site);
+            self.get_second_opinion(number, site);
+        }
+    }
+
+    fn get_second_opinion(&mut self, number: usize, site: &Site) {
+        if !self.choice.claim_second_opinion() {
+            return;
+        }
+        let poller = &mut self.pollers[number];
+        let next = site.url[number][poller.connections % site.url[number].len()];
+        poller.connections += 1;
+        let (sentinel, vote) = (&site.sentinels[next], site.vote_of(next));
+        let works = site.servers[sentinel.names.0] == Health::Up;
+        if sentinel.health == Health::Up && self.choice.prefers(&vote) && works {
+            poller.second = Some((vote, (next, sentinel.restarts)));
+        }
+    }
+
+    fn consider_second_opinion(&mut self, number: usize, site: &Site) {
+        let second = self.pollers[number].second.take();
+        let Some((vote, connection)) = second.filter(|(vote, _)| self.choice.prefers(vote)) else { return };
+        self.pollers[number].connected_to = Some(connection);
+        self.hear(number, (number_of(&vote.server), vote.epoch), site.now);
+        let named = PollResult::Named { vote, is_same_connection: false };
+        self.choice.record(number, named, Instant::from_millis(site.now));
         self.evict();
     }
 
