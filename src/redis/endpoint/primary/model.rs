@@ -423,8 +423,11 @@ fn a_poll_lands_on_a_placeholder(rng: &mut StdRng) -> Verdict {
     world.site.sentinels[0].restart((STALE, 0));
     world.run(4000)?;
     // The address may still lead to that Sentinel too.
-    world.site.url[0] = Vec::from_iter(rng.random_range(0..=1)..3);
-    all_use_within(SETTLES_IN, REAL, &mut world)
+    let first = rng.random_range(0..=1);
+    world.site.url[0] = Vec::from_iter(first..3);
+    // A second opinion from there is wasted, and the next takes 2 s from the end of another failed call.
+    let wasted = if first == 0 { 2000 + world.site.call_limit } else { 0 };
+    all_use_within(SETTLES_IN + wasted, REAL, &mut world)
 }
 
 fn the_polled_sentinel_misses_a_failover(rng: &mut StdRng) -> Verdict {
