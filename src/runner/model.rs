@@ -20,7 +20,6 @@ mod lifecycle;
 mod limit;
 mod listing;
 mod message;
-mod pace;
 mod retention;
 mod retry;
 mod schedule;
@@ -67,7 +66,6 @@ pub(crate) use message::{
     DUE_FIELD, DelayedDraft, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage,
     UniqueLock,
 };
-pub(crate) use pace::{Pace, Round};
 pub(crate) use retry::{NextAttempt, TextError};
 pub(crate) use schedule::{DeclaredSchedule, ScheduleRecord};
 pub(crate) use snapshot::{

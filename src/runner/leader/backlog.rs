@@ -10,7 +10,7 @@ use super::refused::PAUSE_FACTOR;
 use super::term::LeaderTerm;
 use crate::base::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::{Pace, QueueLoad, Round, TaskTiming};
+use crate::runner::model::QueueLoad;
 use crate::runner::settings::Queue;
 use crate::runner::store::{
     InstanceCount, InstanceRecord, LoadPart, QueueReading, QueueStore, Registry, Session,
@@ -26,24 +26,26 @@ pub(super) struct GroupBacklog {
     pub(super) instances: u32,
     pub(super) workers: u32,
     pub(super) queues: Vec<QueueLoad>,
-    /// For each of `queues`, its own pace if that was read.
-    paces: Vec<Option<Pace>>,
+    /// The longest average run time of a queue that has had runs or is running tasks.
+    slowest_average: Duration,
+    /// For each of `queues`, the run time of its latest runs, or zero if it is unknown.
+    latest_runs: Vec<Duration>,
 }
 
 impl GroupBacklog {
-    /// Gives each queue the run time that predicts its wait. `measured` has this measurement's runs, and an earlier one's.
-    pub(super) fn follow_paces(&mut self, measured: [TaskTiming; 2], interval: Duration) {
-        for (queue, pace) in self.queues.iter_mut().zip(&self.paces) {
-            queue.average = pace.as_ref().map_or(queue.average, |pace| pace.run_time(queue, interval));
-        }
-
-        // Runs reach their queue's history a few seconds later. Until then, we know whose they were only if just one is busy.
-        let is_known = self.paces.iter().flatten().any(|own| own.explains(measured[0].average(), interval));
-        let mut busy = self.queues.iter_mut().filter(|queue| queue.running > 0);
-        if !is_known && let (Some(queue), None) = (busy.next(), busy.next()) {
-            let round = |runs: TaskTiming, age| Round { age, runs: runs.count, run_time: runs.average() };
-            let rounds = vec![round(measured[0], Duration::ZERO), round(measured[1], interval)];
-            queue.average = Pace { average: queue.average, rounds }.run_time(queue, interval);
+    /// If the group's latest runs took over twice as long as is usual in any queue, tasks have become slower. A backlog is
+    /// predicted from such runs once it has waited as long as they took: by then, quick tasks would have shown in the timings.
+    pub(super) fn allow_for_slowdown(&mut self, group_run_time: Duration) {
+        let slow = self.slowest_average.saturating_mul(2);
+        let busy = self.queues.iter_mut().zip(&self.latest_runs).filter(|(queue, _)| queue.running > 0);
+        let busy = Vec::from_iter(busy);
+        // Queues record their runs a few seconds later. Until then, we know whose they were only if just one is busy.
+        let unrecorded = if busy.len() == 1 { group_run_time } else { Duration::ZERO };
+        for (queue, &latest) in busy {
+            let run_time = latest.max(unrecorded);
+            if run_time.min(group_run_time) > slow && run_time <= queue.waited {
+                queue.average = run_time;
+            }
         }
     }
 
@@ -176,13 +178,13 @@ impl GroupReading {
         session: &mut Session<'_>,
         queues: &[QueueStore],
     ) -> Vec<Result<QueueReading, Error>> {
-        use LoadPart::{Backlog, Limits, Pace, Pause};
+        use LoadPart::{Averages, Backlog, Limits, Pause};
         // With one queue, the group's average is better: it includes Go instances.
         let details: &[_] = match (self.purpose, self.registry.has_several_queues()) {
-            (Purpose::Measurement, true) => return session.stats().read_parts(queues, &[Backlog, Pace]),
+            (Purpose::Measurement, true) => return session.stats().read_parts(queues, &[Backlog, Averages]),
             (Purpose::Measurement, false) => return session.stats().read_parts(queues, &[Backlog]),
             (Purpose::Policy, _) => &[Pause],
-            (Purpose::Autoscale, true) => &[Pause, Limits, Pace],
+            (Purpose::Autoscale, true) => &[Pause, Limits, Averages],
             (Purpose::Autoscale, false) => &[Pause, Limits],
         };
 
@@ -203,12 +205,21 @@ impl GroupReading {
     }
 
     fn add_up(&self, readings: Vec<(&QueueStore, QueueReading)>, total: &mut GroupBacklog) {
-        for (store, QueueReading { backlog, is_paused, pace, limits }) in readings {
-            let average = pace.as_ref().map_or(self.average, |own| own.average);
+        for (store, QueueReading { backlog, is_paused, averages, limits }) in readings {
+            let average = match averages {
+                None => self.average,
+                Some(own) if self.purpose != Purpose::Measurement => own.usual,
+                Some(own) => own.recent,
+            };
             let load = backlog.load(store, &self.registry, &self.instances, average);
+
+            if averages.is_some() || load.running > 0 {
+                let usual = averages.map_or(average, |own| own.usual);
+                total.slowest_average = total.slowest_average.max(usual).max(average);
+            }
             total.length += if is_paused { 0 } else { backlog.length };
             total.is_estimate |= backlog.is_estimate;
-            total.paces.push(pace);
+            total.latest_runs.push(averages.map_or(Duration::ZERO, |own| own.latest));
             total.queues.push(QueueLoad { is_paused, limits, ..load });
         }
     }
@@ -218,43 +229,42 @@ impl GroupReading {
 mod tests {
     use super::*;
 
-    const INTERVAL: Duration = Duration::from_secs(60);
-
-    /// Takes the runs and their seconds in two measurements, and each queue's running tasks and the seconds of its latest
-    /// round. Returns the run times of the queues, whose averages are 1 s.
-    fn run_times(measured: [(u64, u64); 2], queues: [(u64, u64); 2]) -> Vec<u64> {
+    /// Takes each queue's running tasks and latest run time. Returns the averages, which were all 1 s. Each backlog has
+    /// waited for a minute.
+    fn after_slow_runs(group_run_time: u64, queues: [(u64, u64); 2]) -> Vec<u64> {
         let average = Duration::from_secs(1);
-        let load = |running| QueueLoad { running, average, waited: INTERVAL, ..QueueLoad::default() };
-        let round = |seconds| Round { age: Duration::ZERO, runs: 2, run_time: Duration::from_secs(seconds) };
-        let pace = |seconds| Pace { average, rounds: vec![round(seconds)] };
+        let load = QueueLoad { average, waited: Duration::from_secs(60), ..QueueLoad::default() };
         let mut backlog = GroupBacklog {
-            queues: queues.map(|(running, _)| load(running)).into(),
-            paces: queues.map(|(_, seconds)| Some(pace(seconds))).into(),
+            queues: queues.map(|(running, _)| QueueLoad { running, ..load.clone() }).into(),
+            latest_runs: queues.map(|(_, latest)| Duration::from_secs(latest)).into(),
+            slowest_average: average,
             ..GroupBacklog::default()
         };
-        let measured = measured.map(|(count, seconds)| TaskTiming { sum_ms: count * seconds * 1000, count });
-        backlog.follow_paces(measured, INTERVAL);
+        backlog.allow_for_slowdown(Duration::from_secs(group_run_time));
         backlog.queues.iter().map(|queue| queue.average.as_secs()).collect()
     }
 
-    const QUICK_RUNS: (u64, u64) = (100, 1);
-
     #[test]
     fn a_slowdown_counts_in_the_queues_that_had_the_slow_runs() {
-        assert_eq!(run_times([(4, 60), QUICK_RUNS], [(1, 60), (1, 60)]), [60, 60]);
-        assert_eq!(run_times([(4, 30), QUICK_RUNS], [(1, 1), (1, 60)]), [1, 60]);
-        assert_eq!(run_times([(12, 50), QUICK_RUNS], [(2, 1), (0, 300)]), [1, 300]);
+        assert_eq!(after_slow_runs(60, [(1, 60), (1, 60)]), [60, 60]);
+        assert_eq!(after_slow_runs(30, [(1, 1), (1, 60)]), [1, 60]);
+    }
+
+    #[test]
+    fn slow_runs_count_only_for_a_backlog_that_has_waited_as_long() {
+        assert_eq!(after_slow_runs(61, [(2, 61), (0, 1)]), [1, 1]);
+        assert_eq!(after_slow_runs(61, [(2, 1), (0, 300)]), [1, 1]);
     }
 
     #[test]
     fn a_slowdown_that_no_queue_has_recorded_counts_only_if_one_is_running_tasks() {
-        assert_eq!(run_times([(2, 60), QUICK_RUNS], [(2, 1), (0, 1)]), [60, 1]);
-        assert_eq!(run_times([(2, 60), QUICK_RUNS], [(1, 1), (1, 1)]), [1, 1]);
+        assert_eq!(after_slow_runs(60, [(2, 1), (0, 1)]), [60, 1]);
+        assert_eq!(after_slow_runs(8, [(2, 1), (0, 1)]), [8, 1]);
+        assert_eq!(after_slow_runs(60, [(1, 1), (1, 1)]), [1, 1]);
     }
 
     #[test]
-    fn a_lone_slow_run_counts_only_if_the_measurement_before_it_agrees() {
-        assert_eq!(run_times([(1, 60), QUICK_RUNS], [(2, 1), (0, 1)]), [1, 1]);
-        assert_eq!(run_times([(1, 60), (1, 50)], [(2, 1), (0, 1)]), [50, 1]);
+    fn slow_runs_that_hardly_move_the_groups_run_time_are_no_slowdown() {
+        assert_eq!(after_slow_runs(2, [(1, 1), (1, 60)]), [1, 1]);
     }
 }

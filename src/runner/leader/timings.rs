@@ -32,8 +32,8 @@ pub(super) struct CollectedTimings {
     reported_fields: BTreeSet<String>,
     /// The average time of a task in the last measurement. `None` until this leader has measured or read one.
     average: Option<Duration>,
-    /// The runs in the latest measurement, and in the last one before it that had any.
-    runs: [TaskTiming; 2],
+    /// The same, except that a lone run counts only as far as the measurement before it agrees.
+    confirmed_average: Duration,
     /// How many runs of each task were in this leader's measurements.
     measured_runs: BTreeMap<String, u64>,
     backlog: BacklogReader,
@@ -49,10 +49,9 @@ pub(super) fn measure(term: &mut LeaderTerm<'_>, collected: &mut CollectedTiming
 
     let timings = collected.sum_unused(term, &collections);
     let sum = timings.values().fold(TaskTiming::default(), TaskTiming::add);
-    let [latest, before] = collected.runs;
-    collected.runs = [sum, if latest.count > 0 { latest } else { before }];
     if sum.count > 0 {
-        collected.average = Some(sum.average());
+        let previous = collected.average.replace(sum.average()).unwrap_or_default();
+        collected.confirmed_average = if sum.count > 1 { sum.average() } else { sum.average().min(previous) };
     }
     if term.chores.has_measurement_callback {
         collected.call_back(term, timings.clone())?;
@@ -135,7 +134,7 @@ impl CollectedTimings {
     ) -> Result<(), Error> {
         let average = self.average(term)?;
         let mut backlog = self.backlog.read(term, average, Purpose::Measurement)?;
-        backlog.follow_paces(self.runs, term.chores.settings.measure_every);
+        backlog.allow_for_slowdown(self.confirmed_average);
         let measurement = Measurement {
             predicted_wait: backlog.predicted_wait(),
             timings,

@@ -93,10 +93,10 @@ pub struct Stats {
     /// So it keeps growing when workers hang, are absent, or are busy with a more urgent queue. It is too high while an old
     /// backlog drains. If an instance is killed, the runs of its last second are missing from the average.
     ///
-    /// In a group with several queues, the runs that have ended since the oldest waiting task arrived can overrule
-    /// `average`. There must be several, and more than half as many as the queue has busy workers. If their last rounds, up to
-    /// three, were all slower than `average`, or all ten times faster, the closest of them takes its place. A *round* is the
-    /// runs that went side by side, or ended within about 3 s.
+    /// In a group with several queues, it follows a change of pace sooner than `average` does. If the last three rounds of
+    /// runs were all slower than `average`, or all ten times faster, the closest of them takes its place. A *round* is the runs
+    /// that went side by side, or ended within about 3 s. A lone run shares its round with the next ones, so three unusual
+    /// runs never suffice.
     ///
     /// With one queue, `average` covers only the latest runs. So a few unusual ones mislead the prediction until tasks of
     /// the backlog have ended.
@@ -160,8 +160,10 @@ pub struct Measurement {
     /// The longest [predicted wait](Stats::predicted_wait) among the queues, or the time for all their waiting tasks on
     /// all workers if that is longer. Paused queues count too.
     ///
-    /// With several queues, it follows a slowdown sooner than `Stats` does: only the rounds since the last measurement have
-    /// to agree.
+    /// With several queues, it follows a slowdown sooner than `Stats` does. That takes at least two runs, and the group's
+    /// latest runs must average over twice the run time of any queue. A queue that is running tasks is then predicted from its
+    /// latest round, if that was as slow. If no other queue is running tasks, the longer of that and the group's run time
+    /// counts. Either counts only once the queue's oldest waiting task has waited as long as those runs took.
     pub predicted_wait: Duration,
 }
 

@@ -143,7 +143,7 @@ impl QueueLoad {
     }
 
     /// How many workers can run this queue's tasks at once.
-    pub(super) fn workers(&self) -> u64 {
+    fn workers(&self) -> u64 {
         self.workers_under(self.cap())
     }
 

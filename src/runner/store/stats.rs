@@ -19,7 +19,7 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 
 use self::backlog::{Backlog, backlog_command, parse_backlog};
-use self::loads::{LoadPart, parse_pace};
+use self::loads::{Averages, LoadPart};
 use self::timings::StoredTimings;
 use super::delayed::sets::delayed_keys;
 use super::limits::inspect::parse_limits;
@@ -87,14 +87,14 @@ impl StatsStore<'_> {
         let names = registry.names().filter(|name| **name != *store.name);
         let served = names.filter_map(|name| registry.served(name)).take(MAX_OTHER_QUEUES);
         let others: Vec<_> = served.map(|queue| store.sibling(&queue)).collect::<Result<_, _>>()?;
-        let readings = self.read_parts(&others, &[LoadPart::Counts, LoadPart::Pause, LoadPart::Pace]);
+        let readings = self.read_parts(&others, &[LoadPart::Counts, LoadPart::Pause, LoadPart::Averages]);
 
         let mut loads = Vec::new();
         for (other, reading) in others.iter().zip(readings) {
             let reading = reading?;
+            let average = reading.averages.map_or(average, |own| own.recent);
             let load = reading.backlog.load(other, registry, instances, average);
-            let average = reading.pace.map_or(average, |own| own.run_time(&load, Duration::MAX));
-            loads.push(QueueLoad { is_paused: reading.is_paused, average, ..load });
+            loads.push(QueueLoad { is_paused: reading.is_paused, ..load });
         }
         Ok(loads)
     }
@@ -187,7 +187,7 @@ struct KeyReads {
 
 /// The replies to [`stats_reads`], in its order.
 struct StatsReplies {
-    /// The backlog, and perhaps the queue's own pace.
+    /// The backlog, and perhaps the queue's own [`Averages`].
     stream: Vec<Value>,
     /// What waits outside the stream: the number of retries, the hash of limits, and the length of the outbox.
     waiting: Vec<Value>,
@@ -285,12 +285,12 @@ fn parse(
     // The average run time is the queue's own if that was read. Otherwise it is the group's, over the last measurement and
     // all runs since.
     let timings = StoredTimings::parse(&store.keys, metrics)?;
-    let own = stream.get(1).and_then(|reply| parse_pace(reply, backlog));
-    let average = own.as_ref().map_or_else(|| timings.average(), |own| own.average);
+    let own = stream.get(1).and_then(Averages::parse);
+    let average = own.map_or_else(|| timings.average(), |own| own.usual);
+    let recent_average = own.map_or(average, |own| own.recent);
 
     let is_paused = pause != [Value::Nil];
-    let mut load = QueueLoad { is_paused, ..backlog.load(store, registry, &records, average) };
-    load.average = own.map_or(average, |own| own.run_time(&load, Duration::MAX));
+    let load = QueueLoad { is_paused, ..backlog.load(store, registry, &records, recent_average) };
 
     // Handing an entry back sets its idle time to `store.returned_idle()`, so the excess is how long ago that was.
     let since_handed_back = backlog.returned_idle.map(|idle| idle.saturating_sub(store.returned_idle()));

@@ -70,10 +70,17 @@ impl Group {
         self.server.command(&["HSET", HISTORY, "average", &format!("{} {runs}", ms * 1000)]);
     }
 
-    /// After a hundred runs of 5 ms, two have taken a minute each, and ended at this time in Unix ms.
+    /// After a hundred runs of 5 ms, two have taken a second each, and ended at this time in Unix ms.
     fn set_slow_round(&self, history: &str, at: u128) {
-        let rounds = format!("1181000,{at} 2 120000000,1 100 500000");
-        self.server.command(&["HSET", history, "average", "1181000 100", "rounds", &rounds]);
+        let rounds = format!("24500,{at} 2 2000000,1 100 500000");
+        self.server.command(&["HSET", history, "average", "24500 100", "rounds", &rounds]);
+    }
+
+    /// Reports two runs of a second each, once the backlog has waited as long. Returns their measurement.
+    fn measure_slow_runs(&self) -> Measurement {
+        wait_until(|| self.runner.stats().expect("a reply").longest_wait > Some(Duration::from_secs(1)));
+        self.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "2000", "job_count", "2"]);
+        self.measure(2)
     }
 
     /// Adds a backlog that never moves, and checks that the stats and a measurement predict it from `Stats::average`.
@@ -157,12 +164,11 @@ fn the_predictions_follow_faster_tasks() {
 fn slow_runs_of_another_queue_are_no_slowdown() {
     let group = Group::start(true);
     group.set_average(5, 100);
-    group.server.command(&["HSET", "g:other:history:g", "average", "3000000000 100"]);
-    group.dispatch(200, 600_000);
+    group.server.command(&["HSET", "g:other:history:g", "average", "800000 100"]);
+    group.dispatch(800, 600_000);
     wait_until(|| group.runner.stats().expect("a reply").running > 0);
 
-    group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "7200000", "job_count", "2"]);
-    let found = group.measure(2);
+    let found = group.measure_slow_runs();
     assert!(found.predicted_wait.as_secs() < 100, "{found:?}");
 }
 
@@ -172,14 +178,13 @@ fn a_slowdown_is_reported_while_both_queues_are_running_tasks() {
     let other = group.runner.client().for_queue("other").expect("a valid name");
     other.dispatch("job", &600_000).expect("it is dispatched");
     wait_until(|| group.runner.activity().busy == 1);
-    group.dispatch(80, 600_000);
+    group.dispatch(800, 600_000);
     wait_until(|| group.runner.activity().busy == 2);
 
     group.set_slow_round(HISTORY, UNIX_EPOCH.elapsed().expect("after 1970").as_millis());
     group.server.command(&["HSET", "g:other:history:g", "average", "5000 100"]);
-    group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "120000", "job_count", "2"]);
-    let found = group.measure(2);
-    assert!(found.predicted_wait.as_secs() >= 79 * 60 / 2, "{found:?}");
+    let found = group.measure_slow_runs();
+    assert!(found.predicted_wait.as_secs() >= 799 / 2, "{found:?}");
 }
 
 #[test]
@@ -187,12 +192,11 @@ fn old_slow_runs_of_another_queue_hide_no_slowdown() {
     let group = Group::start(true);
     group.set_average(5, 100);
     group.set_slow_round("g:other:history:g", 2);
-    group.dispatch(80, 600_000);
+    group.dispatch(800, 600_000);
     wait_until(|| group.runner.activity().busy == 2);
 
-    group.server.command(&["HSET", "taskrunner:g:metrics", "job_sum", "120000", "job_count", "2"]);
-    let found = group.measure(2);
-    assert!(found.predicted_wait.as_secs() >= 78 * 60 / 2, "{found:?}");
+    let found = group.measure_slow_runs();
+    assert!(found.predicted_wait.as_secs() >= 798 / 2, "{found:?}");
 }
 
 #[test]

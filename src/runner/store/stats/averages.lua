@@ -2,6 +2,10 @@
 --
 -- A *round* begins with a report of ended runs. It includes later reports whose runs were in progress by then, or that
 -- follow within seconds. So runs that go side by side count once, however many workers and instances there are.
+-- A lone run is no sample, so its round also includes the next report.
+
+-- How many rounds must agree to overrule the average. One burst of unusual runs can be split over two.
+local ROUNDS = 3
 
 -- Parses the fields `average` and `rounds`, which may be missing. The average is nil if there have been no runs.
 local function parse_averages(fields)
@@ -9,8 +13,11 @@ local function parse_averages(fields)
   if not micros then return nil, {} end
 
   local rounds = {}
-  for at, runs, total in string.gmatch(fields[2] or '', ',(%d+) ([1-9]%d*) (%d+)') do
-    table.insert(rounds, {at = tonumber(at), runs = tonumber(runs), micros = tonumber(total)})
+  -- Older releases update only `average`, and then the rounds are outdated.
+  if string.match(fields[2] or '', '^%d+') == micros then
+    for at, runs, total in string.gmatch(fields[2], ',(%d+) ([1-9]%d*) (%d+)') do
+      table.insert(rounds, {at = tonumber(at), runs = tonumber(runs), micros = tonumber(total)})
+    end
   end
   return {micros = tonumber(micros), weight = tonumber(weight)}, rounds
 end

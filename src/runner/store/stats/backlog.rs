@@ -45,8 +45,6 @@ pub(crate) struct Backlog {
     oldest_idle: Option<Duration>,
     /// Each consumer that has pending entries, with their number.
     holders: Vec<(String, u64)>,
-    /// The server's time in Unix ms, from which the ages count.
-    pub(super) now_ms: u64,
 }
 
 /// How long a new queue may wait for its first instance before that counts as a delay.
@@ -136,7 +134,6 @@ pub(super) fn parse_backlog(reply: Value) -> Option<Backlog> {
             .get(13)
             .and_then(|holders| redis::from_redis_value_ref(holders).ok())
             .unwrap_or_default(),
-        now_ms: number(14).unwrap_or(0),
     })
 }
 

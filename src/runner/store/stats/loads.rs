@@ -8,9 +8,9 @@ use super::backlog::{Backlog, backlog_command, parse_backlog};
 use super::{QUEUE_AVERAGE, StatsStore, not_measured};
 use crate::redis::Reply;
 use crate::runner::error::Error;
-use crate::runner::model::{LimitInfo, Pace, Round};
+use crate::runner::model::LimitInfo;
 use crate::runner::store::limits::inspect::parse_limits;
-use crate::runner::store::reply::{is_denied, malformed};
+use crate::runner::store::reply::{is_denied, malformed, unsigned};
 use crate::runner::store::{QueueStore, Session};
 
 /// Bounds the time for which one pipeline occupies the server.
@@ -23,8 +23,7 @@ pub(crate) enum LoadPart {
     /// The backlog without the wait of a coalescing key, which would take another call.
     Counts,
     Pause,
-    /// Its rounds have an age only if the backlog is read before it.
-    Pace,
+    Averages,
     Limits,
 }
 
@@ -33,19 +32,28 @@ pub(crate) enum LoadPart {
 pub(crate) struct QueueReading {
     pub(crate) backlog: Backlog,
     pub(crate) is_paused: bool,
-    pub(crate) pace: Option<Pace>,
+    pub(crate) averages: Option<Averages>,
     pub(crate) limits: Vec<LimitInfo>,
 }
 
-/// Reads the reply of `queue_average.lua`, which was sent after that of `backlog`. `None` if the queue has had no runs lately.
-pub(super) fn parse_pace(reply: &Value, backlog: &Backlog) -> Option<Pace> {
-    let (average, rounds): (u64, Vec<[u64; 3]>) = redis::from_redis_value_ref(reply).ok()?;
-    let rounds = rounds.into_iter().map(|[at, runs, micros]| Round {
-        age: Duration::from_millis(backlog.now_ms.saturating_sub(at)),
-        runs,
-        run_time: Duration::from_micros(micros / runs.max(1)),
-    });
-    Some(Pace { average: Duration::from_micros(average), rounds: rounds.collect() })
+/// The moving averages of a queue's run times.
+#[derive(Clone, Copy)]
+pub(crate) struct Averages {
+    /// Of about the last hundred runs, however old they are.
+    pub(crate) usual: Duration,
+    /// The same, unless the latest runs show a change of pace; see `queue_average.lua`. Predictions use this one.
+    pub(crate) recent: Duration,
+    /// Of the latest round of runs alone, however old it is. Zero if there is none.
+    pub(crate) latest: Duration,
+}
+
+impl Averages {
+    /// Reads the reply of `queue_average.lua`. `None` if the queue has had no runs lately.
+    pub(super) fn parse(reply: &Value) -> Option<Self> {
+        let [usual, recent, latest] = reply.as_sequence()? else { return None };
+        let time = |micros| unsigned(micros).map(Duration::from_micros);
+        Some(Self { usual: time(usual)?, recent: time(recent)?, latest: time(latest)? })
+    }
 }
 
 impl StatsStore<'_> {
@@ -97,7 +105,7 @@ impl StatsStore<'_> {
                 LoadPart::Backlog => reading.backlog = self.complete_backlog(value)?,
                 LoadPart::Counts => reading.backlog = parse_backlog(value).ok_or_else(invalid)?,
                 LoadPart::Pause => reading.is_paused = value == Value::Int(1),
-                LoadPart::Pace => reading.pace = parse_pace(&value, &reading.backlog),
+                LoadPart::Averages => reading.averages = Averages::parse(&value),
                 LoadPart::Limits => reading.limits = parse_limits(value).ok_or_else(invalid)?.in_force,
             }
         }
@@ -110,7 +118,7 @@ impl LoadPart {
         match self {
             Self::Backlog | Self::Counts => queue.keys.stream.clone(),
             Self::Pause => queue.keys.paused(),
-            Self::Pace => queue.keys.history(),
+            Self::Averages => queue.keys.history(),
             Self::Limits => queue.keys.limits(),
         }
     }
@@ -120,7 +128,7 @@ impl LoadPart {
         match self {
             Self::Backlog | Self::Counts => backlog_command(&queue.keys, queue.options.delete_on_ack),
             Self::Pause => cmd("EXISTS").arg(key).take(),
-            Self::Pace => QUEUE_AVERAGE.eval(&[&key]),
+            Self::Averages => QUEUE_AVERAGE.eval(&[&key]),
             Self::Limits => cmd("HGETALL").arg(key).take(),
         }
     }

@@ -5,8 +5,8 @@
 -- the first number is an estimate, how many were handed back, the age of the oldest that no instance holds, how
 -- many wait for an instance that knows their task, the age of the oldest that was never delivered, and the idle time of the
 -- first that was handed back. Times are in ms. The next two values are for coalesce/read_wait.lua: the lane of the oldest
--- new entry if its limit is one at a time, and the id of the last entry that was delivered. The last three are the idle time of the
--- oldest pending entry, {consumer, count} for each consumer that holds any, and the server's time.
+-- new entry if its limit is one at a time, and the id of the last entry that was delivered. The last two are the idle time of the
+-- oldest pending entry, and {consumer, count} for each consumer that holds any.
 --#include "../../../lua/time.lua"
 --#include "../includes/lists.lua"
 --#include "../limits/lane_list.lua"
@@ -37,4 +37,4 @@ local oldest_pending = first_pending()
 return {counts.open, counts.pending, age(oldest_pending or waiting), counts.has_group, counts.is_estimate,
   counts.returned, age(waiting), counts.unhandled, age(new), returned and returned[3] or false,
   lane and admitted == new[1] and lane or false, counts.delivered,
-  oldest_pending and oldest_pending[3] or false, counts.holders, now}
+  oldest_pending and oldest_pending[3] or false, counts.holders}

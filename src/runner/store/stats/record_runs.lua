@@ -20,7 +20,6 @@ local KEPT_FOR = {running = 60000, task = MONTH, streaks = MONTH, expired = 3600
 local MAX_WEIGHT = 100
 -- Somewhat less than the time between an instance's reports, so that more instances make hardly more rounds.
 local MIN_ROUND_MS = 2500
-local KEPT_ROUNDS = 3
 
 -- Returns whether the task is new here.
 local function add_to_task(task)
@@ -52,12 +51,12 @@ end
 local function add_to_rounds(rounds, runs, micros)
   local latest = rounds[1]
   local run_ms = micros / runs / 1000
-  if latest and math.abs(now - latest.at) < math.max(run_ms, MIN_ROUND_MS) then
+  if latest and (latest.runs == 1 or math.abs(now - latest.at) < math.max(run_ms, MIN_ROUND_MS)) then
     latest.runs = latest.runs + runs
     latest.micros = latest.micros + micros
   else
     table.insert(rounds, 1, {at = now, runs = runs, micros = micros})
-    rounds[KEPT_ROUNDS + 1] = nil
+    rounds[ROUNDS + 1] = nil
   end
 end
 
