@@ -28,7 +28,7 @@ pub(super) struct GroupBacklog {
     pub(super) queues: Vec<QueueLoad>,
     /// The longest average run time of a queue that has had runs or is running tasks.
     slowest_average: Duration,
-    /// For each of `queues`, the run time of its latest runs, or zero if it is unknown.
+    /// For each of `queues`, the run time of its latest round, however old, or zero if it is unknown.
     latest_runs: Vec<Duration>,
 }
 
@@ -39,8 +39,10 @@ impl GroupBacklog {
         let slow = self.slowest_average.saturating_mul(2);
         let busy = self.queues.iter_mut().zip(&self.latest_runs).filter(|(queue, _)| queue.running > 0);
         let busy = Vec::from_iter(busy);
-        // Queues record their runs a few seconds later. Until then, we know whose they were only if just one is busy.
-        let unrecorded = if busy.len() == 1 { group_run_time } else { Duration::ZERO };
+        // Queues record their runs a few seconds later. Until then, we know whose they were only if just one is busy, and no
+        // other's round explains them.
+        let is_explained = self.latest_runs.iter().any(|latest| *latest > slow);
+        let unrecorded = if busy.len() == 1 && !is_explained { group_run_time } else { Duration::ZERO };
         for (queue, &latest) in busy {
             let run_time = latest.max(unrecorded);
             if run_time.min(group_run_time) > slow && run_time <= queue.waited {
@@ -253,7 +255,11 @@ mod tests {
     #[test]
     fn slow_runs_count_only_for_a_backlog_that_has_waited_as_long() {
         assert_eq!(after_slow_runs(61, [(2, 61), (0, 1)]), [1, 1]);
-        assert_eq!(after_slow_runs(61, [(2, 1), (0, 300)]), [1, 1]);
+    }
+
+    #[test]
+    fn the_slow_runs_of_a_queue_that_is_idle_now_count_in_no_other() {
+        assert_eq!(after_slow_runs(50, [(2, 1), (0, 300)]), [1, 1]);
     }
 
     #[test]

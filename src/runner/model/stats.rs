@@ -95,8 +95,7 @@ pub struct Stats {
     ///
     /// In a group with several queues, it follows a change of pace sooner than `average` does. If the last three rounds of
     /// runs were all slower than `average`, or all ten times faster, the closest of them takes its place. A *round* is the runs
-    /// that went side by side, or ended within about 3 s. A lone run shares its round with the next ones, so three unusual
-    /// runs never suffice.
+    /// that went side by side, or ended within about 3 s. If each had only one run, a fourth round must agree.
     ///
     /// With one queue, `average` covers only the latest runs. So a few unusual ones mislead the prediction until tasks of
     /// the backlog have ended.
@@ -162,7 +161,7 @@ pub struct Measurement {
     ///
     /// With several queues, it follows a slowdown sooner than `Stats` does. That takes at least two runs, and the group's
     /// latest runs must average over twice the run time of any queue. A queue that is running tasks is then predicted from its
-    /// latest round, if that was as slow. If no other queue is running tasks, the longer of that and the group's run time
+    /// latest round, if that was as slow. If no queue has such a round and only one is running tasks, the group's run time
     /// counts. Either counts only once the queue's oldest waiting task has waited as long as those runs took.
     pub predicted_wait: Duration,
 }

@@ -190,11 +190,11 @@ fn a_slowdown_is_reported_while_both_queues_are_running_tasks() {
 #[test]
 fn old_slow_runs_of_another_queue_hide_no_slowdown() {
     let group = Group::start(true);
-    group.set_average(5, 100);
     group.set_slow_round("g:other:history:g", 2);
     group.dispatch(800, 600_000);
     wait_until(|| group.runner.activity().busy == 2);
 
+    group.set_slow_round(HISTORY, UNIX_EPOCH.elapsed().expect("after 1970").as_millis());
     let found = group.measure_slow_runs();
     assert!(found.predicted_wait.as_secs() >= 798 / 2, "{found:?}");
 }

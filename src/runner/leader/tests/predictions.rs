@@ -48,6 +48,8 @@ struct Case {
     /// The run time of the queue's earlier tasks.
     usual: RunTime,
     odd_runs: OddRuns,
+    /// A usual run comes before each odd one.
+    has_usual_runs_between: bool,
     tasks: usize,
     /// How many of the flood's first tasks return at once.
     instant_tasks: usize,
@@ -71,6 +73,7 @@ const STEADY: Case = Case {
     neighbours: &[Neighbour::None, Neighbour::Idle, Neighbour::Busy],
     usual: RunTime::About(8000),
     odd_runs: OddRuns { count: 0, ..INSTANT_RUNS },
+    has_usual_runs_between: false,
     tasks: 200,
     instant_tasks: 0,
     changed: None,
@@ -121,8 +124,15 @@ fn a_few_odd_runs_mislead_no_pool_even_if_they_are_reported_late() {
     };
     let odd_runs = OddRuns { every: 0, before: 1500, ..SLOW_RUNS };
     let slow = Case { name: "slow runs, reported late", odd_runs, ..AFTER_SLOW_RUNS };
-    let cases =
-        [2, 4, 10].map(|workers| [instant, slow, AFTER_SLOW_RUNS].map(|case| Case { workers, ..case }));
+    let odd_runs = OddRuns { every: 20_000, ..SLOW_RUNS };
+    let between = Case {
+        name: "slow runs between usual ones",
+        odd_runs,
+        has_usual_runs_between: true,
+        ..AFTER_SLOW_RUNS
+    };
+    let cases = [2, 4, 10]
+        .map(|workers| [instant, slow, between, AFTER_SLOW_RUNS].map(|case| Case { workers, ..case }));
     compare(2, cases.as_flattened());
 }
 
@@ -332,6 +342,13 @@ impl Case {
         let mut runs = Vec::from_iter(earlier);
         let OddRuns { count, takes, every, before } = self.odd_runs;
         runs.extend((0..count).map(|index| Run { ends: FLOOD - before - index * every, takes }));
+        if self.has_usual_runs_between {
+            let usual = |index| Run {
+                ends: FLOOD - before - index * every - every / 2,
+                takes: self.usual.draw(random),
+            };
+            runs.extend((0..count).map(usual));
+        }
 
         let mut free_at = vec![FLOOD; self.workers];
         let mut starts = Vec::new();

@@ -2,7 +2,6 @@
 --
 -- A *round* begins with a report of ended runs. It includes later reports whose runs were in progress by then, or that
 -- follow within seconds. So runs that go side by side count once, however many workers and instances there are.
--- A lone run is no sample, so its round also includes the next report.
 
 -- How many rounds must agree to overrule the average. One burst of unusual runs can be split over two.
 local ROUNDS = 3

@@ -51,12 +51,18 @@ end
 local function add_to_rounds(rounds, runs, micros)
   local latest = rounds[1]
   local run_ms = micros / runs / 1000
-  if latest and (latest.runs == 1 or math.abs(now - latest.at) < math.max(run_ms, MIN_ROUND_MS)) then
+  if latest and math.abs(now - latest.at) < math.max(run_ms, MIN_ROUND_MS) then
     latest.runs = latest.runs + runs
     latest.micros = latest.micros + micros
   else
     table.insert(rounds, 1, {at = now, runs = runs, micros = micros})
-    rounds[ROUNDS + 1] = nil
+  end
+
+  -- Lone runs are too small a sample, so if each round has only one, an older round stays too.
+  local all_runs = 0
+  for i, round in ipairs(rounds) do
+    if i > ROUNDS and all_runs > ROUNDS then rounds[i] = nil end
+    all_runs = all_runs + round.runs
   end
 end
 
