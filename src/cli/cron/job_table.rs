@@ -18,7 +18,7 @@ use self::slot::{Slot, SlotState};
 use super::catalog_sync::CatalogSync;
 use super::crontab::{CronJob, Crontab};
 use super::job_thread::{JobEvent, JobThread};
-use super::shell::inherits_usable_shell;
+use super::shell::inherits_unusable_shell;
 use crate::base::Instant;
 use crate::cli::args::{CronOptions, PASSWORD_VARIABLE};
 use crate::cli::process::{Holder, Invocation, Reaper, SHORT_LINGER, Term, command_digest};
@@ -280,7 +280,7 @@ impl<'a> JobTable<'a> {
         // `None` removes a variable from the command's environment.
         let credentials = ["REDIS_URL", PASSWORD_VARIABLE].map(|name| (name.to_owned(), None));
         // Cron sets this for every job. The file's own variables come later, and so win.
-        let shell = (!inherits_usable_shell()).then(|| ("SHELL".to_owned(), Some("/bin/sh".to_owned())));
+        let shell = inherits_unusable_shell().then(|| ("SHELL".to_owned(), Some("/bin/sh".to_owned())));
         let variables = line.env().map(|(name, value)| (name.to_owned(), Some(value.to_owned())));
         let invocation = Invocation {
             command: line.words().into_iter().map(Into::into).collect(),

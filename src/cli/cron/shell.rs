@@ -35,11 +35,17 @@ pub(super) fn is_known_shell(path: &str) -> bool {
     path.rsplit('/').next().is_some_and(|name| KNOWN_SHELLS.contains(&name))
 }
 
-/// Whether this process has a `SHELL` with which a job's programs, such as `flock -c`, can run a command.
-pub(super) fn inherits_usable_shell() -> bool {
+/// Whether this process has a `SHELL` with which a job's programs, such as `flock -c`, cannot run a command.
+///
+/// Any other may work: a relative one depends on the job's directory and `PATH`, one with a space may have arguments, and
+/// without one, programs choose their own.
+pub(super) fn inherits_unusable_shell() -> bool {
     std::env::var_os("SHELL").is_some_and(|shell| {
-        let name = Path::new(&shell).file_name().unwrap_or_default();
-        is_program(&shell, None) && !REFUSING_SHELLS.iter().any(|refusing| name == *refusing)
+        let path = Path::new(&shell);
+        let name = path.file_name().unwrap_or_default();
+        let is_plain_path = path.is_absolute() && !shell.as_encoded_bytes().contains(&b' ');
+        (is_plain_path && !is_program(&shell, None))
+            || REFUSING_SHELLS.iter().any(|refusing| name == *refusing)
     })
 }
 

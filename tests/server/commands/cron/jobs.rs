@@ -51,17 +51,21 @@ fn a_job_gets_its_variables_shell_and_input_but_no_credentials() {
 
 #[test]
 #[cfg(target_os = "linux")]
-fn a_job_inherits_a_shell_only_if_that_runs_commands() {
+fn a_job_inherits_its_shell_unless_that_cannot_run_commands() {
     let cases = [
         (Some("/bin/false"), "/bin/sh"),
         (Some("/usr/sbin/nologin"), "/bin/sh"),
         (Some("/no/such/shell"), "/bin/sh"),
-        (None, "/bin/sh"),
+        (None, "unset"),
+        (Some("bin/shell"), "bin/shell"),
+        (Some("/bin/bash -e"), "/bin/bash -e"),
         (Some("/bin/bash"), "/bin/bash"),
     ];
     harness::electors::side_by_side(cases, |(inherited, expected)| {
         let fleet = CronFixture::new();
-        fleet.write("crontab", "@every 200ms flock lock -c 'echo $SHELL >> out'\n");
+        let echo = "echo ${SHELL-unset} >> out";
+        let line = if expected == "/bin/sh" { format!("flock lock -c '{echo}'") } else { echo.to_owned() };
+        fleet.write("crontab", &format!("@every 200ms {line}\n"));
         let mut command = fleet.cron_command("first", &[]);
         command.env_remove("SHELL").envs(inherited.map(|shell| ("SHELL", shell)));
         let _machine = Process::capture(&mut command);
