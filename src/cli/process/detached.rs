@@ -12,6 +12,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, PipeReader, PipeWriter, Write};
 use std::os::fd::AsRawFd;
+use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -24,6 +25,7 @@ use super::command_watch::CommandWatch;
 use super::descendants;
 use super::detached_status::DetachedStatus;
 use super::exit_trap::{self, ExitTrap};
+use super::keeper::verdict::Observation;
 use crate::base::Instant;
 
 /// How long a waiting shell has for its `EXIT` trap, however short the grace period is.
@@ -61,6 +63,8 @@ pub(crate) struct ShellLink {
     awaited: HashSet<Pid>,
     /// Set once a stop has begun.
     release_by: Option<Instant>,
+    /// Whether a trap of the line ran as the shell ended.
+    has_run_trap: bool,
 }
 
 impl ShellLink {
@@ -84,6 +88,7 @@ impl ShellLink {
             signalled_at: None,
             awaited: HashSet::new(),
             release_by: None,
+            has_run_trap: false,
         })
     }
 
@@ -162,6 +167,21 @@ impl ShellLink {
         // The shell reports before it starts its trap's processes, so the report is read after the look at them.
         self.status.pid().is_some()
             && (!descendants::has_running_child(shell) || self.status.observation().is_some())
+    }
+
+    /// Takes note of the shell's end. Returns the result of its `EXIT` trap, if it has one.
+    pub(super) fn exited(&mut self, status: ExitStatus) -> Option<ExitStatus> {
+        let trap_status = self.exit_trap.status(status);
+        // Apart from our handler, only the line's trap for a signal makes the shell exit while its command runs.
+        self.has_run_trap = trap_status.is_some() || (status.code().is_some() && !self.is_shell_signalled());
+        trap_status
+    }
+
+    /// What it means that the keeper has reaped this process. `None` unless it is the detached command.
+    pub(super) fn orphaned(&mut self, pid: Pid, status: ExitStatus) -> Option<Observation> {
+        let observation =
+            if self.has_run_trap { Observation::OrphanedAfterTrap } else { Observation::Orphaned };
+        (self.status.pid() == Some(pid)).then_some(observation(status))
     }
 
     /// Call this before the keeper signals the processes.

@@ -292,12 +292,12 @@ impl Keeper<'_> {
         if pid == self.command && self.verdict.status().is_none() {
             self.command_ended(Observation::Exited(status));
         } else if Some(pid) == self.waiting_shell() {
-            if let Some(trap_status) = self.shell.as_mut().and_then(|shell| shell.exit_trap.status(status)) {
+            if let Some(trap_status) = self.shell.as_mut().and_then(|shell| shell.exited(status)) {
                 self.supervisor.send(&Message::TrapEnded(trap_status));
             }
             self.note(Observation::Exited(status));
-        } else if Some(pid) == self.shell.as_mut().and_then(|shell| shell.status.pid()) {
-            self.note(Observation::Orphaned(status));
+        } else if let Some(orphaned) = self.shell.as_mut().and_then(|shell| shell.orphaned(pid, status)) {
+            self.note(orphaned);
         }
     }
 

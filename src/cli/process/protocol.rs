@@ -60,6 +60,10 @@ pub(crate) enum Message {
     DetachedFailed(ExitStatus),
     /// It has failed after a signal that the keeper did not send: its own `kill 0`, or a service manager's stop.
     DetachedFailedAfterSignal(ExitStatus),
+    /// It has died of such a signal, so nobody knows whether it has failed.
+    DetachedHidden(ExitStatus),
+    /// A trap of the line has accepted its failure, or may have caused it.
+    DetachedExcused(ExitStatus),
     /// The shell that waits for that command has an `EXIT` trap. `TrapEnded` follows, unless the keeper is killed.
     TrapSet,
     TrapEnded(ExitStatus),
@@ -75,6 +79,8 @@ impl fmt::Display for Message {
             Self::Leftovers(names) => write!(f, "leftovers {names}"),
             Self::DetachedFailed(status) => write!(f, "detached-failed {}", status.into_raw()),
             Self::DetachedFailedAfterSignal(status) => write!(f, "detached-signalled {}", status.into_raw()),
+            Self::DetachedHidden(status) => write!(f, "detached-hidden {}", status.into_raw()),
+            Self::DetachedExcused(status) => write!(f, "detached-excused {}", status.into_raw()),
             Self::TrapSet => f.write_str("trap set"),
             Self::TrapEnded(status) => write!(f, "trap {}", status.into_raw()),
             Self::Refused(reason) => write!(f, "refused {reason}"),
@@ -93,6 +99,12 @@ impl Message {
             }
             Some(("detached-signalled", status)) => {
                 Some(Self::DetachedFailedAfterSignal(ExitStatus::from_raw(status.parse().ok()?)))
+            }
+            Some(("detached-hidden", status)) => {
+                Some(Self::DetachedHidden(ExitStatus::from_raw(status.parse().ok()?)))
+            }
+            Some(("detached-excused", status)) => {
+                Some(Self::DetachedExcused(ExitStatus::from_raw(status.parse().ok()?)))
             }
             Some(("trap", "set")) => Some(Self::TrapSet),
             Some(("trap", status)) => Some(Self::TrapEnded(ExitStatus::from_raw(status.parse().ok()?))),
@@ -184,6 +196,8 @@ mod tests {
             Message::Leftovers("a, b".to_owned()),
             Message::DetachedFailed(status),
             Message::DetachedFailedAfterSignal(status),
+            Message::DetachedHidden(status),
+            Message::DetachedExcused(status),
             Message::TrapSet,
             Message::TrapEnded(status),
             Message::Refused("no memory".to_owned()),

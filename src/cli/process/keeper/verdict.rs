@@ -1,6 +1,7 @@
 //! Decides a run's result from what the keeper has seen. It does no I/O and reads no clock.
 //!
 //! A [detached](crate::cli::process::detached) command's failure counts, unless our stop began while that command was running.
+//! If a signal has hidden its status, or the line's own trap may have caused or accepted it, that is only logged.
 
 #[cfg(test)]
 mod tests;
@@ -8,7 +9,7 @@ mod tests;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use signal_hook::consts::SIGTERM;
+use signal_hook::consts::SIGHUP;
 
 use crate::cli::process::protocol::{Cause, Message, Report};
 use crate::cli::process::signals::STOP_SIGNALS;
@@ -28,6 +29,8 @@ pub(crate) enum Observation {
     WaitedAfterSignal(ExitStatus),
     /// The detached command has outlived its shell, so the keeper has reaped it.
     Orphaned(ExitStatus),
+    /// The same, after a trap of the line has run. That may have ended the command on purpose.
+    OrphanedAfterTrap(ExitStatus),
     /// The keeper is about to stop the run. Only the first stop counts.
     Stop { cause: Cause, has_detached_ended: bool },
 }
@@ -49,6 +52,10 @@ enum DetachedResult {
     Failed(ExitStatus),
     /// Only the supervisor knows whether that signal was part of its own stop.
     FailedAfterSignal(ExitStatus),
+    /// It has died of a signal that ended its shell too. After its own `kill 0`, a healthy script looks the same.
+    Hidden(ExitStatus),
+    /// A trap of the line has accepted the failure, or may have caused it.
+    Excused(ExitStatus),
     /// Our stop may have caused its status.
     Stopped,
 }
@@ -65,13 +72,18 @@ impl Verdict {
             // A line's own trap for our stop signal makes `wait` return that signal, in place of the command's status.
             Observation::Waited(status) if self.stop.is_some() && is_stop_signal(status) => {}
             Observation::Waited(status) => self.detached_ended(status, DetachedResult::Failed),
-            Observation::WaitedAfterSignal(status) => {
-                self.detached_ended(status, DetachedResult::FailedAfterSignal);
+            Observation::WaitedAfterSignal(status) | Observation::Orphaned(status) => {
+                let result = if is_killed(status) {
+                    DetachedResult::Hidden
+                } else {
+                    DetachedResult::FailedAfterSignal
+                };
+                self.detached_ended(status, result);
             }
-            // The line's own traps have run by now, and may have ended the command on purpose.
-            Observation::Orphaned(status)
-                if status.code().is_none_or(|code| code == SIGNAL_BASE + SIGTERM) => {}
-            Observation::Orphaned(status) => self.detached_ended(status, DetachedResult::FailedAfterSignal),
+            Observation::OrphanedAfterTrap(status) => {
+                let result = if is_killed(status) { DetachedResult::Hidden } else { DetachedResult::Excused };
+                self.detached_ended(status, result);
+            }
             Observation::Stop { .. } if self.stop.is_some() => {}
             Observation::Stop { cause, has_detached_ended } => {
                 self.stop = Some(cause);
@@ -96,7 +108,7 @@ impl Verdict {
         self.detached == DetachedResult::Unknown
     }
 
-    /// Returns the detached command's failure, once.
+    /// Returns the detached command's failure, or the reason why it does not count, once.
     ///
     /// It waits for the `EXIT` trap, so that the notification has all of the output. A stop ends that wait, since the
     /// keeper may be killed together with the trap.
@@ -107,6 +119,8 @@ impl Verdict {
         let message = match self.detached {
             DetachedResult::Failed(status) => Message::DetachedFailed(status),
             DetachedResult::FailedAfterSignal(status) => Message::DetachedFailedAfterSignal(status),
+            DetachedResult::Hidden(status) => Message::DetachedHidden(status),
+            DetachedResult::Excused(status) => Message::DetachedExcused(status),
             DetachedResult::Unknown | DetachedResult::Succeeded | DetachedResult::Stopped => return None,
         };
         self.has_sent_failure = true;
@@ -124,18 +138,26 @@ impl Verdict {
         }
     }
 
-    /// The shell's own failure counts too: its trap may call `exit`, and without `/proc` it reports nothing else.
+    /// Without a stop, the shell has the last word: its trap may call `exit`, and without `/proc` it reports nothing else.
     fn shell_exited(&mut self, status: ExitStatus) {
         self.is_shell_waiting = false;
-        let has_failed = self.stop.is_none() && status.code().is_some_and(|code| code != 0);
-        if has_failed && matches!(self.detached, DetachedResult::Unknown | DetachedResult::Succeeded) {
-            self.detached = DetachedResult::Failed(status);
+        if self.stop.is_some() {
+            return;
         }
+        self.detached = match (status.code(), self.detached) {
+            (Some(0), DetachedResult::Failed(failure)) => DetachedResult::Excused(failure),
+            (Some(0) | None, result) => result,
+            (Some(_), _) => DetachedResult::Failed(status),
+        };
     }
 }
 
 fn is_stop_signal(status: ExitStatus) -> bool {
     status.code().is_some_and(|code| STOP_SIGNALS.contains(&(code - SIGNAL_BASE)))
+}
+
+fn is_killed(status: ExitStatus) -> bool {
+    is_stop_signal(status) || status.code().is_none_or(|code| code == SIGNAL_BASE + SIGHUP)
 }
 
 pub(crate) fn exit_code(code: u8) -> ExitStatus {

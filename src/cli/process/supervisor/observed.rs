@@ -35,6 +35,8 @@ pub(super) struct Observed {
     detached_failure: Option<ExitStatus>,
     /// Whether that failure followed a signal. Whether the signal was part of a stop is decided when the run ends.
     is_failure_signalled: bool,
+    /// Why a status of that command does not count as a failure.
+    detached_warning: Option<String>,
     /// Whether the waiting shell has an `EXIT` trap that has not ended.
     is_trap_pending: bool,
     /// Why the system did not start the command.
@@ -74,6 +76,21 @@ impl Observed {
                 self.detached_failure = Some(status);
                 self.is_failure_signalled = true;
             }
+            Message::DetachedHidden(status) => {
+                self.detached_warning = Some(format!(
+                    "a signal has hidden the status of the command before the final & ({}), so the run does not count \
+                     as failed; if the script calls \"kill 0\", write: trap 'trap \"\" TERM; kill 0' EXIT",
+                    RunEnding::Exited(status)
+                ));
+            }
+            Message::DetachedExcused(status) => {
+                self.detached_warning = Some(format!(
+                    "the command before the final & ended with {}, but the run does not count as failed, since the \
+                     line's trap exited with 0 or may have stopped the command; to fail the run, end the trap with \
+                     another status",
+                    RunEnding::Exited(status)
+                ));
+            }
             Message::TrapSet => self.is_trap_pending = true,
             Message::TrapEnded(status) => {
                 self.is_trap_pending = false;
@@ -95,6 +112,16 @@ impl Observed {
     pub(super) fn note_final_kill(&mut self, invocation: &Invocation) {
         if self.is_trap_pending {
             self.note(Message::TrapEnded(ExitStatus::from_raw(SIGKILL)), invocation);
+        }
+    }
+
+    /// Logs a status that does not count as a failure, unless a service manager's stop explains it.
+    pub(super) fn warn_of_detached_status(&self, invocation: &Invocation, signals: &Signals) {
+        if let Some(warning) = &self.detached_warning
+            && signals.stop_within(SIGNAL_SKEW).is_none()
+        {
+            let message = format!("{}{warning}", invocation.message_prefix());
+            report_repeated(&message, &message);
         }
     }
 

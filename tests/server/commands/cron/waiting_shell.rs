@@ -1,4 +1,4 @@
-//! The shell that waits for the command before a line's final `&`. Only a stop that has reached that command excuses its failure.
+//! The shell that waits for the command before a line's final `&`. Only a stop or the line's own trap excuses its failure.
 
 use harness::electors::side_by_side;
 use harness::process::freeze;
@@ -211,12 +211,40 @@ fn the_command_keeps_its_own_result_whoever_signals_the_process_group() {
 
 #[test]
 #[ignore = "slow"]
-fn a_script_that_dies_of_its_own_signal_has_failed() {
+fn a_healthy_script_that_dies_of_its_own_signal_succeeds_with_a_warning() {
     side_by_side(SHELLS, |shell| {
-        let run = WaitingRun::start(shell, "true", &format!("trap 'kill 0' EXIT; {WAIT_FOR_GO}; exit 7"));
+        let run = WaitingRun::start(shell, "true", &format!("trap 'kill 0' EXIT; {WAIT_FOR_GO}"));
         run.go();
-        run.assert_failed("exit status 143 from the command before the final &");
+        run.machine.prints("a signal has hidden the status");
+        run.assert_succeeded();
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_trap_may_accept_a_status() {
+    side_by_side(SHELLS, |shell| {
+        let run =
+            WaitingRun::start(shell, "trap '[ $? != 7 ] || exit 0' EXIT", &format!("{WAIT_FOR_GO}; exit 7"));
+        run.go();
+        run.machine.prints("ended with exit status 7, but the run does not count as failed");
+        run.assert_succeeded();
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_trap_may_stop_a_command_that_then_exits_with_an_error() {
+    for shell in SHELLS {
+        side_by_side(["trap 'kill $!' EXIT", "trap 'kill $!; exit 0' TERM"], |setup| {
+            let script = format!("trap 'sleep 0.2; exit 1' TERM; echo > ready; {WAIT_FOR_GO}");
+            let run = WaitingRun::start(shell, setup, &script);
+            run.job.fleet.wait_for_lines("ready", 1);
+            kill_process(run.shell, Signal::TERM).expect("it is waiting");
+            run.machine.prints("ended with exit status 1, but the run does not count as failed");
+            run.assert_succeeded();
+        });
+    }
 }
 
 #[test]

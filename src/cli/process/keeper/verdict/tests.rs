@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use signal_hook::consts::SIGKILL;
+use signal_hook::consts::{SIGKILL, SIGTERM};
 
 use super::*;
 
@@ -30,13 +30,13 @@ struct World {
     stopped_code: u8,
     /// The shell's status if our stop reaches its trap.
     stopped_shell: ExitStatus,
-    /// Whether the trap ends with `exit 0`.
-    hides_status: bool,
     ended_with: Option<u8>,
     was_command_stopped: bool,
     is_stopping: bool,
     is_shell_signalled: bool,
     has_shell_waited: bool,
+    /// Once the shell has reported the status, a signal no longer changes its own.
+    has_waited_undisturbed: bool,
     has_shell_exited: bool,
 }
 
@@ -50,7 +50,6 @@ impl World {
         };
         let shells = [exit_code(0), exit_code(1), exit_code(TERMINATED), ExitStatus::from_raw(SIGKILL)];
         world.stopped_shell = *shells.choose(random).expect("there are some");
-        world.hides_status = random.random();
         world.see(Observation::Detached);
         world
     }
@@ -72,6 +71,7 @@ impl World {
             Event::ShellWaits if !self.has_shell_waited && !self.has_shell_exited => {
                 let Some(status) = self.ended_with.map(exit_code) else { return };
                 self.has_shell_waited = true;
+                self.has_waited_undisturbed = !self.is_shell_signalled;
                 self.see(match self.is_shell_signalled {
                     true => Observation::WaitedAfterSignal(status),
                     false => Observation::Waited(status),
@@ -98,7 +98,7 @@ impl World {
         self.has_shell_exited = true;
         let status = match self.ended_with {
             _ if self.is_stopping => self.stopped_shell,
-            Some(code) if !self.hides_status && !self.is_shell_signalled => exit_code(code),
+            Some(code) if self.has_waited_undisturbed => exit_code(code),
             _ => exit_code(0),
         };
         self.see(Observation::Exited(status));
@@ -167,8 +167,17 @@ fn what_a_lines_own_trap_does_with_a_signal_is_no_failure() {
     let stop = Observation::Stop { cause: Cause::Order, has_detached_ended: true };
     assert_eq!(failure_after(&[stop, Observation::Waited(exit_code(TERMINATED))]), None);
     for killed in [ExitStatus::from_raw(SIGTERM), exit_code(TERMINATED)] {
-        assert_eq!(failure_after(&[Observation::Exited(exit_code(0)), Observation::Orphaned(killed)]), None);
+        let orphaned = [Observation::Exited(exit_code(0)), Observation::OrphanedAfterTrap(killed)];
+        assert_eq!(failure_after(&orphaned), Some(Message::DetachedHidden(killed)));
     }
+}
+
+#[test]
+fn a_trap_that_calls_exit_decides_the_result() {
+    let exit =
+        |code| failure_after(&[Observation::Waited(exit_code(7)), Observation::Exited(exit_code(code))]);
+    assert_eq!(exit(0), Some(Message::DetachedExcused(exit_code(7))));
+    assert_eq!(exit(3), Some(Message::DetachedFailed(exit_code(3))));
 }
 
 #[test]
