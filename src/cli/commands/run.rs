@@ -41,7 +41,7 @@ fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
 
     let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
     let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
-    let invocation = invocation(options);
+    let invocation = invocation(options, timetable.is_some());
     let log = RunLog::open(&store, group)?;
     let executor = Executor::new(&invocation, options.notify.as_deref(), &reaper, &signals, log);
     let log_for_metrics = RunLog::open(&store, group)?;
@@ -84,7 +84,7 @@ fn scheduled_job(options: &RunOptions, timetable: Timetable, log: RunLog) -> Sch
     ScheduledJob::new(definition, prefix, options.lease.ttl, log)
 }
 
-fn invocation(options: &RunOptions) -> Invocation {
+fn invocation(options: &RunOptions, is_scheduled: bool) -> Invocation {
     let invocation = Invocation {
         command: options.command.clone(),
         background: None,
@@ -93,6 +93,7 @@ fn invocation(options: &RunOptions) -> Invocation {
         input: None,
         output_prefix: options.capture.then(String::new),
         is_stdout_data: options.capture,
+        keeps_unread_output: options.capture && (options.restart || is_scheduled),
         timeout: options.timeout,
         finish: options.finish.unwrap_or_default(),
         finish_by: None,

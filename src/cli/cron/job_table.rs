@@ -288,6 +288,7 @@ impl<'a> JobTable<'a> {
             input: Some(line.input.as_str().into()),
             output_prefix: Some(format!("{}: ", line.name)),
             is_stdout_data: false,
+            keeps_unread_output: false,
             timeout: line.timeout,
             finish: self.options.finish,
             finish_by: self.finish_by,

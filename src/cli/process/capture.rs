@@ -95,9 +95,15 @@ impl Capture {
         self.stdout.is_behind()
     }
 
+    /// Drops what the readers have not taken. Otherwise it is passed on for as long as this process runs.
+    pub(crate) fn drop_unread(&self) {
+        self.stdout.drop_unread();
+        self.stderr.drop_unread();
+    }
+
     pub(crate) fn finish(self) -> Captured {
         let captured = std::mem::take(&mut *locked(&self.tail));
-        Captured { stdout_loss: self.stdout.close(), stderr_loss: self.stderr.close(), ..captured }
+        Captured { stdout_loss: self.stdout.loss(), stderr_loss: self.stderr.loss(), ..captured }
     }
 }
 

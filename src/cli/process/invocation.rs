@@ -27,6 +27,8 @@ pub(crate) struct Invocation {
     pub(crate) output_prefix: Option<String>,
     /// Whether its captured standard output may be data, so that the run fails if that is lost.
     pub(crate) is_stdout_data: bool,
+    /// Whether this process goes on after a run, so that a slow reader can still get that run's output.
+    pub(crate) keeps_unread_output: bool,
     pub(crate) timeout: Option<Duration>,
     /// For how long it may go on after SIGTERM.
     pub(crate) finish: Duration,

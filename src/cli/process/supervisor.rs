@@ -24,6 +24,7 @@ use super::reaper::Reaper;
 use super::signals::Signals;
 use super::term::Term;
 use crate::base::{Instant, locked};
+use crate::cli::output::report_repeated;
 use crate::jobs::planner::RunEnding;
 use crate::records::RunOutcome;
 
@@ -31,6 +32,8 @@ use crate::records::RunOutcome;
 pub(crate) const KEEPER_ALLOWANCE: Duration = Duration::from_millis(500);
 /// How long to try to kill what is left. Only a process that waits for a device, or of another user, takes longer.
 const KILL_LIMIT: Duration = Duration::from_secs(10);
+/// How long a run waits for a slow reader to take the rest of its standard output, which is about what a pipe holds.
+const READER_LIMIT: Duration = Duration::from_secs(60);
 
 /// A start needs several more open files than a run, so jobs that are due together take turns.
 static STARTING: Mutex<()> = Mutex::new(());
@@ -104,15 +107,23 @@ impl Supervisor<'_> {
         relay: &mut Relay<'_>,
         ending: RunEnding,
     ) -> (RunEnding, Captured) {
+        let give_up_at = Instant::now() + READER_LIMIT;
         capture.drain();
-        if !self.invocation.is_stdout_data {
-            return (ending, capture.finish());
+
+        let is_data = self.invocation.is_stdout_data;
+        let mut interruption = None;
+        if !self.invocation.keeps_unread_output || self.signals.ending().is_some() {
+            interruption = relay.wait_while(|| is_data && capture.is_behind() && Instant::now() < give_up_at);
+            capture.drop_unread();
+        } else if is_data && capture.is_behind() {
+            let warning = "the command's standard output is still waiting for its reader; the rest is lost if taskrunner \
+                           exits first";
+            report_repeated(warning, warning);
         }
 
-        let interruption = relay.wait_while(|| capture.is_behind());
         let output = capture.finish();
         let ending = match ending {
-            _ if output.stdout_loss.is_none() => ending,
+            _ if !is_data || output.stdout_loss.is_none() => ending,
             // `run` would exit with the command's 0.
             RunEnding::Stopped(status) if status.success() => self.signals.ending().unwrap_or(ending),
             _ if ending.outcome() == RunOutcome::Succeeded => interruption.unwrap_or(RunEnding::OutputLost),

@@ -54,11 +54,14 @@ impl Passage {
         self.loss.get().is_none() && self.has_pending_bytes.load(Ordering::SeqCst)
     }
 
-    /// Drops what the reader has not taken. Returns why output was lost, if any was.
-    pub(super) fn close(&self) -> Option<String> {
+    pub(super) fn drop_unread(&self) {
         if self.is_behind() {
             self.lose("nobody read it in time");
         }
+    }
+
+    /// Why output was lost, if any was.
+    pub(super) fn loss(&self) -> Option<String> {
         self.loss.get().cloned()
     }
 

@@ -123,3 +123,33 @@ fn a_stop_or_a_timeout_ends_the_wait_for_a_reader_that_hangs() {
         assert_eq!(scene.last_outcome(), Some(outcome), "{ending}");
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_reader_that_hangs_holds_a_run_for_a_minute_at_most() {
+    let (scene, (_reader, writer)) = (Scene::new(), full_blocking_pipe());
+    let run = start(&scene, &[], DUMP, writer);
+    scene.wait_for("dumped");
+    thread::sleep(Duration::from_secs(60));
+    ends_with(run, 74, LOSS);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_schedule_goes_on_while_its_reader_pauses_and_loses_nothing() {
+    let (scene, (reader, writer)) = (Scene::new(), full_blocking_pipe());
+    // The first run writes more than one piece, and the later ones write nothing.
+    let script = "grep -qs dumped $OUT && echo again >> $OUT || { seq 5000; echo dumped >> $OUT; }";
+    let options = ["--every", "1s", "--timeout", "4s", "--notify", "echo failed >> $OUT"];
+    let run = start(&scene, &options, script, writer);
+    run.prints("still waiting for its reader");
+    scene.wait_for("again");
+    assert!(scene.written().starts_with("dumped\nagain"), "{}", scene.written());
+
+    let read = thread::spawn(move || {
+        let lines = io::BufRead::lines(io::BufReader::new(reader));
+        lines.map_while(Result::ok).take(5000).last()
+    });
+    wait_until(|| read.is_finished());
+    assert_eq!(read.join().expect("no panic").as_deref(), Some("5000"));
+}
