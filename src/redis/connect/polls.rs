@@ -203,8 +203,9 @@ impl PolledSentinel {
         if !self.sentinels.prefers(&vote) {
             return;
         }
-        log::info!(
-            "the server that {} named keeps failing, so the poll moves to another Sentinel there, which names {}",
+        log::warn!(
+            "the server that {} named keeps failing, so the poll moves to another Sentinel there, which names {}; \
+             if that Sentinel is stale, shut it down with its server",
             self.sentinels.servers[self.number].address,
             vote.server
         );

@@ -495,7 +495,7 @@ fn failover_over_a_new_connection(rng: &mut StdRng) -> Verdict {
     waits_for(PROMOTED, &mut world, rng)
 }
 
-/// A new process cannot tell a primary that is down from a placeholder, except by the epoch. The guide says so.
+/// A new process cannot tell a primary that is down from a placeholder if the Sentinel hides its run id. The guide says so.
 fn a_start_during_an_outage_can_end_on_a_stale_server(rng: &mut StdRng) -> Verdict {
     let good = (REAL, rng.random_range(0..=1));
     let mut world = behind_one_address(&[good, good, (STALE, 0)], rng);
@@ -504,8 +504,8 @@ fn a_start_during_an_outage_can_end_on_a_stale_server(rng: &mut StdRng) -> Verdi
     world.start_client(0);
     world.run(SETTLES_IN)?;
     world.site.servers[REAL] = Up;
-    let shows_newer_epoch = world.site.sentinels[0].answer().1 > 0;
-    all_use_within(SETTLES_IN, if shows_newer_epoch { REAL } else { STALE }, &mut world)
+    let hides_run_id = world.site.sentinels[0].hides_epoch;
+    all_use_within(SETTLES_IN, if hides_run_id { STALE } else { REAL }, &mut world)
 }
 
 fn promotion_after_a_second_opinion(rng: &mut StdRng) -> Verdict {

@@ -40,9 +40,11 @@ impl<C> PrimaryChoice<C> {
     pub(in crate::redis) fn prefers(&self, second: &Vote) -> bool {
         let Some(present) = self.only_vote() else { return false };
         let is_older = second.epoch < present.epoch && Rule::NewerVoteStays.applies();
-        let may_be_stale = self.proven.as_ref().is_some_and(|proven| {
-            second.server != proven.server && second.epoch <= proven.epoch && Rule::ProvenVoteStays.applies()
-        });
+        let may_be_stale = match &self.proven {
+            Some(proven) => second.server != proven.server && second.epoch <= proven.epoch,
+            // A Sentinel has a run id for a server that it has reached, and none for a placeholder.
+            None => present.run_id.is_some() && second.epoch <= present.epoch,
+        } && Rule::ProvenVoteStays.applies();
         self.outage.has_asked && second.server != present.server && !is_older && !may_be_stale
     }
 
