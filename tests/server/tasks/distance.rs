@@ -28,9 +28,12 @@ struct Row {
     has_trickles: bool,
     /// The most round trips for each task.
     bound: f64,
+    /// How many more each further queue may add on a cluster. A fetch reads one queue there, and needs a few to grow from one entry.
+    cluster_extra: u32,
 }
 
-const ROW: Row = Row { name: "", dispatch: |_, _| Ok(()), tasks: 300, has_trickles: false, bound: 0.1 };
+const ROW: Row =
+    Row { name: "", dispatch: |_, _| Ok(()), tasks: 300, has_trickles: false, bound: 0.1, cluster_extra: 6 };
 
 const TABLE: &[Row] = &[
     Row {
@@ -39,7 +42,8 @@ const TABLE: &[Row] = &[
         tasks: 1000,
         has_trickles: true,
         bound: 0.06,
-        ..ROW
+        // A trickle stays with its watcher only once the tasks have proved to be short.
+        cluster_extra: 12,
     },
     Row {
         name: "the same after a lost connection",
@@ -51,6 +55,7 @@ const TABLE: &[Row] = &[
         has_trickles: true,
         // After an error, each queue is read alone once.
         bound: 0.15,
+        cluster_extra: 12,
     },
     Row {
         name: "a few tasks in each queue",
@@ -122,6 +127,7 @@ const TABLE: &[Row] = &[
         },
         tasks: 1,
         bound: 6.0,
+        cluster_extra: 0,
         ..ROW
     },
     Row {
@@ -306,11 +312,11 @@ fn excess(name: &str, most: u64, count: impl Fn() -> u64) -> Option<String> {
 
 fn check_table(server: &Server, url: &str, queues: u32) {
     let group = || Group::new(server, url, queues);
-    let mut excesses = Vec::from_iter(
-        TABLE
-            .iter()
-            .map(|row| excess(row.name, (row.bound * f64::from(row.tasks)) as u64, || group().count(row))),
-    );
+    let mut excesses = Vec::from_iter(TABLE.iter().map(|row| {
+        let extra = if url.contains("cluster") { row.cluster_extra * (queues - 1) } else { 0 };
+        let most = (row.bound * f64::from(row.tasks)) as u64 + u64::from(extra);
+        excess(row.name, most, || group().count(row))
+    }));
     excesses.push(excess("a start", START, || {
         let group = group();
         let _runner = group.start_and_warm_up();

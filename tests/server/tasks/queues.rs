@@ -126,6 +126,34 @@ fn a_fetch_from_several_queues_keeps_their_priorities() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn on_a_cluster_a_burst_of_long_tasks_gets_the_idle_workers_by_priority() {
+    const WORKERS: usize = 30;
+    let [node] = nodes();
+    let proxy = Proxy::to(&node);
+    proxy.delay(Duration::from_millis(5));
+    let (began, queues) = unbounded();
+    let work = move |context: &Context, queue: String| {
+        began.send(queue).ok();
+        context.sleep(CAP)
+    };
+    let builder = three_queues(&format!("redis-cluster://{}", proxy.address())).strict_priority();
+    let builder = builder.call_limit(CAP).workers(WORKERS as u32);
+    let _runner = builder.task("note", work).start().expect("it starts");
+    let blocked = || node.command(&["CLIENT", "LIST"]).text().matches("flags=b").count();
+    eventually(CAP, || (blocked() == NAMES.len()).then_some(()).ok_or("not all queues are watched"));
+
+    proxy.hold();
+    for queue in ["urgent", "bulk"] {
+        fill(&format!("redis-cluster://{}", node.address()), queue, 100);
+    }
+    proxy.delay(Duration::from_millis(5));
+    // The watcher of `bulk` takes one task. The fetcher may take a few more before it has heard of the others.
+    let [_, _, bulk] = shares(&queues, WORKERS);
+    assert!(bulk <= 7, "{bulk}");
+}
+
+#[test]
 fn a_broken_queue_holds_up_no_other_that_is_fetched_with_it() {
     let (server, proxy) = distant_server();
     server.command(&["SET", "shop:queue", "no stream"]);

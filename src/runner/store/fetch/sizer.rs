@@ -2,6 +2,8 @@
 
 /// How many bytes of entries a reply should have.
 const REPLY_BYTES: usize = 8 << 20;
+/// From this size on, it costs the server more to copy an entry through a script than a round trip saves.
+const LARGE_ENTRY: usize = 64 << 10;
 
 /// Decides how many entries to ask for at once, so that the reply arrives within the call limit and does not keep the
 /// server busy.
@@ -12,12 +14,13 @@ const REPLY_BYTES: usize = 8 << 20;
 pub(crate) struct BatchSizer {
     next: u32,
     max: u32,
+    has_large_entries: bool,
 }
 
 impl BatchSizer {
     /// Never asks for more than `max` entries.
     pub(crate) fn new(max: u32) -> Self {
-        Self { next: 1, max: max.max(1) }
+        Self { next: 1, max: max.max(1), has_large_entries: false }
     }
 
     /// How many entries to ask for now.
@@ -25,9 +28,15 @@ impl BatchSizer {
         self.next
     }
 
+    /// Whether the last entries that came were large.
+    pub(crate) fn has_large_entries(&self) -> bool {
+        self.has_large_entries
+    }
+
     /// Records a reply with this many entries and bytes.
     pub(crate) fn record(&mut self, entries: usize, bytes: usize) {
         if let Some(average) = bytes.checked_div(entries) {
+            self.has_large_entries = average >= LARGE_ENTRY;
             let fitting = REPLY_BYTES / average.max(1);
             self.next = u32::try_from(fitting.min(2 * entries)).unwrap_or(u32::MAX).clamp(1, self.max);
         }
@@ -53,12 +62,14 @@ mod tests {
         assert_eq!(sizer.next(), 100);
         sizer.record(2, 4 << 20);
         assert_eq!(sizer.next(), 4);
+        assert!(sizer.has_large_entries());
         sizer.record(1, 20 << 20);
         assert_eq!(sizer.next(), 1);
         sizer.record(0, 0);
         assert_eq!(sizer.next(), 1);
         sizer.record(3, 0);
         assert_eq!(sizer.next(), 6);
+        assert!(!sizer.has_large_entries());
     }
 
     #[test]

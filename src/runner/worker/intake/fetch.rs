@@ -115,11 +115,12 @@ impl Fetcher<'_> {
             return 1;
         }
 
-        let needs_only_a_read = |&&index: &&usize| {
+        let can_share_read = |&&index: &&usize| {
             let intake = &queues[index].intake;
-            !intake.is_settler_busy() && !intake.has_returned() && !self.reader.has_failed(index)
+            let is_read_alone = self.reader.has_failed(index) || intake.fetch_sizes().has_large_entries();
+            !intake.is_settler_busy() && !intake.has_returned() && !is_read_alone
         };
-        order.iter().take_while(needs_only_a_read).count().max(1)
+        order.iter().take_while(can_share_read).count().max(1)
     }
 
     /// Sleeps briefly, or until a queue may have become usable.

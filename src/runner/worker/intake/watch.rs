@@ -82,21 +82,22 @@ impl Watcher<'_> {
         false
     }
 
-    /// How many entries the watcher may fetch now. It is 0 while workers are scarce, so that the fetchers' turns decide.
+    /// How many entries the watcher may fetch now: its part of those that the workers will finish within a few round trips.
+    ///
+    /// The fetchers do not see this queue meanwhile. So it is 0 where the turns must decide: for long tasks, when the pool is
+    /// full, and under strict priority.
     fn share(&mut self) -> u32 {
         let Instance { pool, queues, settings, .. } = self.instance;
-        let weight = |queue: &QueueState| queue.store.options.weight;
-        let outranks = |other: &QueueState| {
-            weight(other) > weight(self.queue) && !other.intake.is_empty() && other.intake.keeps_priority()
-        };
-        if settings.is_strict && queues.iter().any(outranks) {
+        if settings.is_strict {
             return 0;
         }
 
         let round_trip = self.reader.round_trip();
         self.throughput.measure(pool.finished(), pool.threads() as u64, round_trip, Instant::now());
-        // The room that fetchers have reserved counts too, since one of them nearly always has all of it.
-        let room = self.throughput.fetch_count(pool.idle(), 0, 1).min(settings.batch_for(round_trip));
+        // Idle workers do not count, since a long task could take them. The room that fetchers have reserved does, since one
+        // of them nearly always has all of it.
+        let room = self.throughput.fetch_count(pool.idle().min(0), 0, 1).min(settings.batch_for(round_trip));
+        let weight = |queue: &QueueState| queue.store.options.weight;
         watcher_share(room, weight(self.queue), queues.iter().map(weight))
     }
 }
