@@ -102,6 +102,11 @@ impl QueueStore {
         !self.keys.is_cluster
     }
 
+    /// Whether one queue's server can be silent while another's works.
+    pub(crate) fn has_several_servers(&self) -> bool {
+        self.keys.is_cluster
+    }
+
     /// The connections that a runner's threads share. `stop` interrupts the calls.
     pub(crate) fn connection(&self, stop: &Arc<StopSignal>, call_limit: Duration) -> BoundedConnection {
         // On a cluster, calls to a node that hangs must not hold up those to the others.

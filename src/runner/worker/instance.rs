@@ -137,10 +137,10 @@ impl Instance {
         items: &[T],
         call: &(impl Fn(&T) -> R + Sync),
     ) -> Vec<R> {
-        if self.store.reads_queues_together() {
-            items.iter().map(call).collect()
-        } else {
+        if self.store.has_several_servers() {
             map_in_parallel(items, call)
+        } else {
+            items.iter().map(call).collect()
         }
     }
 

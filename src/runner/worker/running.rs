@@ -95,7 +95,7 @@ fn process(instance: &Arc<Instance>, queue: &QueueState, batch: &Arc<EntryBatch>
     };
 
     let message = parse_message(batch.entry(index));
-    let task = look_up_task(instance, queue, fetched, &message);
+    let task = look_up_task(instance, queue, fetched, &message, work);
 
     let runnable = match check_task(&task) {
         Verdict::Run(runnable) => runnable,

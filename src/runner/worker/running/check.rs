@@ -112,12 +112,13 @@ pub(super) fn look_up_task<'a>(
     queue: &'a QueueState,
     fetched: FetchedEntry,
     message: &'a Result<TaskMessage<'a>, String>,
+    work: fn(&Arc<Instance>),
 ) -> HeldTask<'a> {
     let message = message.as_ref();
     let handler = message.ok().and_then(|message| instance.handlers.get(&*message.task_name));
     let retries = handler.map_or(0, Handler::retries);
     let retry_limits = limits_of(instance, queue, fetched.entry(), retries);
-    HeldTask { instance, queue, fetched, message, handler, retry_limits }
+    HeldTask { instance, queue, fetched, message, handler, retry_limits, work }
 }
 
 /// Decides whether a task runs, by its earlier crashes, its expiry, its lock, its limits, and whether this instance can run

@@ -21,6 +21,8 @@ pub(super) struct HeldTask<'a> {
     /// `None` if the message is invalid, or the task is not registered on this instance.
     pub(super) handler: Option<&'a Handler>,
     pub(super) retry_limits: RetryLimits,
+    /// What a thread runs that replaces this worker.
+    pub(super) work: fn(&Arc<Instance>),
 }
 
 /// Why a task could not start, or did not succeed.

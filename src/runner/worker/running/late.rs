@@ -7,10 +7,10 @@
 //! failure. On a cluster, a new thread replaces it meanwhile, and serves the queues of other nodes.
 
 use std::fmt::Display;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::held_task::HeldTask;
-use super::worker;
 use crate::base::log;
 use crate::redis::ErrorClass;
 use crate::runner::error::{Error, ErrorKind};
@@ -71,16 +71,16 @@ impl<'a> Wait<'a> {
 
     /// Gives this worker's place to a new thread, if another queue can use that.
     fn replace_worker(&self) -> Option<ReplacedWorker<'a>> {
-        let instance = self.task.instance;
-        // Outside a cluster, all queues are silent together.
-        if !instance.store.redis().is_cluster() {
+        let HeldTask { instance, work, .. } = *self.task;
+        if !instance.store.has_several_servers() {
             return None;
         }
 
         // A silent queue starts no more tasks, so it holds up one pool of workers at most.
         let other_queues = instance.queues.len() as u32 - 1;
         let most_replaced = instance.settings.max_workers().saturating_mul(other_queues);
-        instance.pool.replace_worker(most_replaced, worker(instance)).unwrap_or_else(|error| {
+        let shared = Arc::clone(instance);
+        instance.pool.replace_worker(most_replaced, move || work(&shared)).unwrap_or_else(|error| {
             self.task.report(error.and(" to replace a worker that waits for Redis"));
             None
         })
