@@ -1,5 +1,7 @@
 #![doc = include_str!("guide/links.md")]
 #![doc = include_str!("../README.md")]
+// Rustdoc cannot bundle the README's picture.
+#![doc = "\n<style>.readme-only { display: none }</style>"]
 // On docs.rs, each item says which feature it needs.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 // The guide links to the task queue's API, which exists only with its feature.
