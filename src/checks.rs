@@ -67,6 +67,7 @@ impl fmt::Display for Finding {
     }
 }
 
+/// # Checking the server
 impl RedisStore {
     /// Looks for what endangers the lease of a group on its server: eviction, a restart, a failover, and rights that this
     /// user lacks. Blocks for at most 2 s.

@@ -16,7 +16,6 @@ compile_error!(
 
 // src/README.md has the layers. A scheduled job is planned and recorded in `jobs`, and diagnosed in `monitor`.
 mod base;
-mod checks;
 pub mod election;
 #[cfg(doc)]
 pub mod guide;
@@ -29,6 +28,9 @@ mod redis;
 #[cfg(feature = "runner")]
 pub mod runner;
 mod schedule;
+
+// Rustdoc lists methods in the order of their modules, and `RedisStore::open` should come before `check`.
+mod checks;
 
 // Only on Unix, so that no other error buries the one above.
 #[cfg(all(unix, feature = "cli"))]

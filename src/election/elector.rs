@@ -36,6 +36,8 @@ pub use observer::Observer;
 /// All electors with the same *group* name compete for a *lease*, a Redis key that expires unless it is renewed. The one that
 /// holds it leads. One unbroken period of leadership is a *term*.
 ///
+/// For many elections in one process, such as one for each customer, use [`Shards`](super::Shards).
+///
 /// ```
 /// use std::{sync::mpsc, time::Duration};
 /// use taskrunner::election::{Elector, MemoryStore};

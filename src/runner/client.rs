@@ -14,6 +14,8 @@ mod failures;
 
 mod inspect;
 
+mod context;
+
 mod workflow;
 
 mod relay;
@@ -21,7 +23,6 @@ mod relay;
 mod migration;
 
 mod backend;
-mod context;
 mod hooks;
 mod inspector;
 mod middleware;

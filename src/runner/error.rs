@@ -8,9 +8,35 @@ use crate::base::{MAX_MESSAGE_CHARS, abridged, with_causes};
 use crate::election;
 use crate::redis::{CallError, ErrorClass, Outcome};
 
-/// What went wrong, with what, and (in its message) what to do about it.
+/// An error of the task queue. Its message says what failed, why, and what to do.
 ///
-/// Branch on [`kind`](Error::kind).
+/// Branch on its [`kind`](Error::kind), not on the message. [`ErrorKind`] may get more variants, so a `match` needs a `_` arm.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use taskrunner::runner::{Client, Error, ErrorKind, Task, TestClient};
+///
+/// fn request_export(client: &Client, customer: &str) -> Result<&'static str, Error> {
+///     let export = Task::<String>::new("export").unique_by(Duration::from_secs(3600), String::clone);
+///     match export.dispatch(client, customer) {
+///         Ok(_id) => Ok("started"),
+///         Err(error) => match error.kind() {
+///             ErrorKind::Duplicate => Ok("already under way"),
+///             ErrorKind::Transient => Ok("not started; try again"),
+///             // Redis may have stored the task, although no reply came.
+///             ErrorKind::Unknown => Ok("may have started"),
+///             _ => Err(error),
+///         },
+///     }
+/// }
+///
+/// let client = TestClient::new();
+/// assert_eq!(request_export(&client, "acme")?, "started");
+/// assert_eq!(request_export(&client, "acme")?, "already under way");
+/// # Ok::<(), Error>(())
+/// ```
 #[derive(Clone)]
 pub struct Error(Arc<ErrorData>);
 
@@ -61,6 +87,10 @@ pub enum ErrorKind {
 
 impl Error {
     /// What a caller can do about it.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.0.kind

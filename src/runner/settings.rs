@@ -7,18 +7,42 @@ use super::error::Error;
 use super::model::{Autoscale, DEFAULT_HUNG_AFTER, Retention};
 use crate::election::model::names::warn_if_odd;
 
-/// A queue: the stream that has its tasks, and how it is used. All instances that serve it need the same reclaim delay
-/// and `delete_on_ack`.
+/// A queue's name and options. Use several queues to keep slow or bulk tasks from delaying urgent ones.
 ///
-/// Wherever a queue is expected, its [name](Self::named) will do.
+/// Every group has a [default queue](Self::default), so a simple program needs none of this. For another one, name it in
+/// [`Task::queue`](super::Task::queue), and serve it with [`Builder::add_queue`](super::Builder::add_queue), which also takes a
+/// bare name. To set the options of the main queue, use [`Builder::queue`](super::Builder::queue).
+///
+/// All instances that serve a queue need the same [`reclaim_delay`](Self::reclaim_delay) and
+/// [`delete_on_ack`](Self::delete_on_ack).
 ///
 /// # Examples
 ///
 /// ```
 /// use std::time::Duration;
-/// use taskrunner::runner::Queue;
+/// use taskrunner::runner::{Context, Queue, Retention, Task, TaskResult, TaskRunner};
 ///
-/// let queue = Queue::new("example_tasks", "default").reclaim_delay(Duration::from_secs(60));
+/// let urgent = Queue::named("urgent")
+///     .weight(6) // Six tasks for each one of another queue, while both have some.
+///     .reclaim_delay(Duration::from_secs(10)); // A crashed instance's tasks run again sooner.
+/// let videos = Queue::named("videos")
+///     .max_workers(2) // The other workers stay free for other queues.
+///     .keep_finished(Retention::unlimited().max_count(1000));
+///
+/// let mail = Task::<String>::new("mail").queue("urgent");
+/// let encode = Task::<String>::new("encode").queue("videos");
+/// let client = TaskRunner::builder("redis://127.0.0.1/", "shop")
+///     .add_queue(urgent)
+///     .add_queue(videos)
+///     .task(&mail, |_: &Context, _to| TaskResult::Ok(()))
+///     .task(&encode, |_: &Context, _file| TaskResult::Ok(()))
+///     .for_test()?; // In production, call `start`.
+///
+/// mail.dispatch(&client, "ada")?;
+/// encode.dispatch(&client, "intro.mov")?;
+/// assert_eq!(client.dispatched_to("urgent", &mail), ["ada"]);
+/// assert_eq!(client.run_all()?, 2);
+/// # Ok::<(), taskrunner::runner::Error>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct Queue {
@@ -59,10 +83,15 @@ impl From<&str> for Queue {
     }
 }
 
+/// # Naming a queue
 impl Queue {
     /// The group's queue with this name: the stream `GROUP:name`. The default queue is called `queue`.
     ///
     /// A name with a colon is the whole key of a stream, so `prefix:name` is the name of `Queue::new(prefix, name)`.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn named(name: impl Into<String>) -> Self {
         let name = name.into();
@@ -78,14 +107,38 @@ impl Queue {
         }
     }
 
-    /// The stream `prefix:name`, for example one that Go instances use.
+    /// The stream `prefix:name`, for example one that Go instances use. For a queue of your own group, use
+    /// [`named`](Self::named).
     ///
     /// Several groups can each get all of its tasks, if they all turn off [`delete_on_ack`](Self::delete_on_ack).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Context, Queue, Task, TaskResult, TaskRunner};
+    ///
+    /// // Other groups read this stream too, so its entries must stay.
+    /// let orders = Queue::new("events", "orders").delete_on_ack(false);
+    /// let placed = Task::<u64>::new("order placed");
+    /// let client = TaskRunner::builder("redis://127.0.0.1/", "billing")
+    ///     .queue(orders)
+    ///     .task(&placed, |_: &Context, _order| TaskResult::Ok(()))
+    ///     .for_test()?;
+    ///
+    /// placed.dispatch(&client, &17)?;
+    /// assert_eq!(client.dispatched_to("events:orders", &placed), [17]);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     #[must_use]
     pub fn new(prefix: impl Into<String>, name: impl Into<String>) -> Self {
         Self { prefix: Some(prefix.into()), name: name.into(), ..Self::default() }
     }
+}
 
+/// # Sharing the workers
+///
+/// A weight decides whose task starts next. A cap keeps long tasks from occupying all workers.
+impl Queue {
     /// This queue's share of the tasks that an instance starts while several of its queues have some. With weights of 6,
     /// 3 and 1, the shares are 60, 30 and 10 %. See also [`Builder::strict_priority`](super::Builder::strict_priority).
     ///
@@ -95,6 +148,10 @@ impl Queue {
     /// starts no longer count against its share.
     ///
     /// Defaults to 1.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn weight(mut self, weight: u32) -> Self {
         self.weight = weight;
@@ -105,12 +162,19 @@ impl Queue {
     /// other queues. The instance fetches no more of them than that. At least 1.
     ///
     /// Defaults to all of them.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn max_workers(mut self, workers: u32) -> Self {
         self.max_workers = Some(workers);
         self
     }
+}
 
+/// # Crashed and finished tasks
+impl Queue {
     /// How long a fetched task can go without a heartbeat before another instance takes it over, because its process has
     /// died. From 50 ms to a day, in whole milliseconds.
     ///
@@ -119,6 +183,10 @@ impl Queue {
     /// before it starts a fetched task.
     ///
     /// Defaults to 30 s.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn reclaim_delay(mut self, delay: Duration) -> Self {
         self.reclaim_delay = delay;
@@ -132,6 +200,10 @@ impl Queue {
     /// behind. It keeps them if there are more than 1,000 or 1 MiB, or if other groups read the stream.
     ///
     /// Defaults to true.
+    ///
+    /// # Examples
+    ///
+    /// See [`new`](Self::new).
     #[must_use]
     pub fn delete_on_ack(mut self, delete: bool) -> Self {
         self.delete_on_ack = delete;
@@ -161,6 +233,10 @@ impl Queue {
     /// there, old records are deleted if they would expire later than new ones.
     ///
     /// Defaults to keeping none.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn keep_finished(mut self, retention: Retention) -> Self {
         self.finished = Some(retention);

@@ -5,17 +5,35 @@ use std::time::{Duration, SystemTime};
 use super::timing::{Missed, ScheduleTiming};
 use crate::base::{from_unix_ms, unix_ms};
 
-/// When a task is dispatched again and again; see [`Builder::periodic`](crate::runner::Builder::periodic).
+/// When a periodic task is due: at the times of a cron expression, or at a fixed interval.
+///
+/// Pass it to [`Builder::periodic`](crate::runner::Builder::periodic) if the schedule is part of your program. If schedules
+/// come and go, such as one for each customer, use [`Client::set_schedule`](crate::runner::Client::set_schedule). Either
+/// way, the group's leader enqueues each occurrence once, and any instance can run it.
+///
+/// The constructors never fail. An invalid schedule is an error of the runner's `start`, or of `set_schedule`.
 ///
 /// # Examples
 ///
 /// ```
 /// use std::time::Duration;
-/// use taskrunner::runner::{Missed, Schedule};
+/// use taskrunner::runner::{Context, ErrorKind, Missed, Schedule, Task, TaskResult, TaskRunner};
 ///
 /// let nightly = Schedule::cron("0 3 * * *", "Europe/Berlin");
-/// let weekdays = Schedule::cron("30 8 * * MON-FRI", "America/New_York").name("before work");
-/// let often = Schedule::every(Duration::from_secs(30)).missed(Missed::Skip);
+/// // The task's second schedule needs a name. It makes up for nothing after an outage.
+/// let often = Schedule::every(Duration::from_secs(30)).name("stock").missed(Missed::Skip);
+///
+/// let report = Task::<String>::new("report");
+/// let client = TaskRunner::builder("redis://127.0.0.1/", "shop")
+///     .task(&report, |_: &Context, subject| TaskResult::Ok(println!("reporting on {subject}")))
+///     .periodic(&report, "sales", nightly)
+///     .periodic(&report, "stock", often)
+///     .for_test()?; // This only checks the schedules. In production, call `start`.
+///
+/// let misspelt = Schedule::cron("0 8 * * *", "Europe/Lundon").name("report:acme");
+/// let error = client.set_schedule(&report, "acme", misspelt).unwrap_err();
+/// assert_eq!(error.kind(), ErrorKind::Permanent);
+/// # Ok::<(), taskrunner::runner::Error>(())
 /// ```
 #[derive(Clone, Debug)]
 pub struct Schedule {
@@ -25,6 +43,9 @@ pub struct Schedule {
     pub(crate) missed: Missed,
 }
 
+/// # Choosing the times
+///
+/// Use [`cron`](Self::cron) for a time of day or a date, and [`every`](Self::every) if only the interval matters.
 impl Schedule {
     /// At the times of a cron expression, in a time zone such as `Europe/Berlin` or `UTC`.
     ///
@@ -33,15 +54,37 @@ impl Schedule {
     ///
     /// When the clocks change, each fixed time of day runs once: the first time if it repeats, or right after the change
     /// if it is skipped. An expression with `*` or `/` in its time of day runs whenever the clock matches.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::{Duration, UNIX_EPOCH};
+    /// use taskrunner::runner::Schedule;
+    ///
+    /// // In winter, 9:00 in Berlin is 8:00 UTC. The epoch was a Thursday.
+    /// let weekdays = Schedule::cron("0 9 * * MON-FRI", "Europe/Berlin");
+    /// assert_eq!(weekdays.next_after(UNIX_EPOCH), Some(UNIX_EPOCH + Duration::from_secs(8 * 3600)));
+    /// ```
     #[must_use]
     pub fn cron(expression: &str, zone: &str) -> Self {
         Self::new(ScheduleTiming::cron(expression, zone))
     }
 
-    /// Again and again after this time, from 10 ms to 366 days, in whole milliseconds.
+    /// At a fixed interval, from 10 ms to 366 days, in whole milliseconds.
     ///
     /// The times are multiples of the interval since 1970, so a restart does not move them: an hour begins at minute 0,
     /// and a day at 0:00 UTC.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::{Duration, UNIX_EPOCH};
+    /// use taskrunner::runner::Schedule;
+    ///
+    /// let at_minute = |minute: u64| UNIX_EPOCH + Duration::from_secs(minute * 60);
+    /// let quarter_hourly = Schedule::every(Duration::from_secs(15 * 60));
+    /// assert_eq!(quarter_hourly.next_after(at_minute(20)), Some(at_minute(30)));
+    /// ```
     #[must_use]
     pub fn every(interval: Duration) -> Self {
         Self::new(ScheduleTiming::every(interval))
@@ -50,10 +93,17 @@ impl Schedule {
     fn new(timing: Result<ScheduleTiming, String>) -> Self {
         Self { name: None, timing, missed: Missed::default() }
     }
+}
 
-    /// The schedule's name, of which a group has one each.
+/// # Options
+impl Schedule {
+    /// The schedule's name, which must be unique in its group. Set it if a task has several schedules.
     ///
     /// Defaults to the name of the task.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn name(mut self, name: impl Into<String>) -> Self {
         self.name = Some(name.into());
@@ -63,13 +113,24 @@ impl Schedule {
     /// What happens with the times that the task has missed because its group had no leader.
     ///
     /// Defaults to [`Missed::Once`].
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn missed(mut self, missed: Missed) -> Self {
         self.missed = missed;
         self
     }
+}
 
+/// # Previewing
+impl Schedule {
     /// The first occurrence after `time`. `None` if there is none, or the schedule is invalid.
+    ///
+    /// # Examples
+    ///
+    /// See [`cron`](Self::cron).
     #[must_use]
     pub fn next_after(&self, time: SystemTime) -> Option<SystemTime> {
         self.timing.as_ref().ok()?.next_after(unix_ms(time)).and_then(from_unix_ms)

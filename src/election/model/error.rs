@@ -46,9 +46,42 @@ use crate::redis::{CallError, ErrorClass, ErrorCode};
 /// ```
 pub type WorkResult = Result<(), Box<dyn StdError + Send + Sync>>;
 
-/// What went wrong, where, and (in its message) what to do about it.
+/// An error of the election. Its message says what failed, why, and what to do.
 ///
-/// Branch on [`kind`](Error::kind). "Somebody else leads" is never an error.
+/// Branch on its [`kind`](Error::kind), not on the message. [`ErrorKind`] may get more variants, so a `match` needs a `_` arm.
+///
+/// An elector reports failed calls to Redis to [`on_error`](crate::election::Builder::on_error), and tries again by itself.
+/// An attempt that finds another leader is not a failure.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use taskrunner::election::{Elector, Error, ErrorKind, MemoryStore};
+///
+/// fn await_turn(elector: &Elector, timeout: Duration) -> Result<&'static str, Error> {
+///     match elector.wait_for_leadership(timeout) {
+///         Ok(_leadership) => Ok("leading"),
+///         Err(error) => match error.kind() {
+///             // Another instance leads, or Redis is failing. In that case, `source()` says why.
+///             ErrorKind::Timeout => Ok("standing by"),
+///             ErrorKind::Stopped => Ok("shutting down"),
+///             _ => Err(error),
+///         },
+///     }
+/// }
+///
+/// let store = MemoryStore::new();
+/// let first = Elector::builder(&store, "invoices").start()?;
+/// assert_eq!(await_turn(&first, Duration::from_secs(10))?, "leading");
+///
+/// let second = Elector::builder(&store, "invoices").start()?;
+/// assert_eq!(await_turn(&second, Duration::from_millis(10))?, "standing by");
+/// second.stop()?;
+/// assert_eq!(await_turn(&second, Duration::from_secs(10))?, "shutting down");
+/// first.stop()?;
+/// # Ok::<(), Error>(())
+/// ```
 #[derive(Clone)]
 pub struct Error {
     kind: ErrorKind,
@@ -140,6 +173,10 @@ impl fmt::Display for Operation {
 
 impl Error {
     /// What a caller can do about it.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.kind

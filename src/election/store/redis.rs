@@ -55,10 +55,33 @@ static CUSTOM_KEY_USAGE: Usage = Usage { longest_reply: 4 << 20, ..USAGE };
 /// A reply about the membership can list the names of all shards, once for each version in a deploy.
 static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 
-/// Leases in Redis (from 6.2) or Valkey: on one server, in a cluster, or on the primary that Sentinels name.
+/// Says how to reach Redis (from 6.2) or Valkey: one server, a cluster, or the primary that Sentinels name.
+///
+/// Every builder also takes a plain [URL](Self::open). Make a store when you need more than that, such as a password that
+/// changes, your own certificates or a lease prefix.
 ///
 /// It holds no connection: each elector opens its own. Clones have the same settings, and share what they learn about a
 /// cluster.
+///
+/// # Examples
+///
+/// ```no_run
+/// use std::{fs, time::Duration};
+/// use taskrunner::election::{Credentials, Elector, RedisStore};
+///
+/// let store = RedisStore::open("redis://127.0.0.1:6379")?.with_credentials(|| {
+///     let password = fs::read_to_string("/run/secrets/redis")?;
+///     Ok(Credentials::new(Some("leases"), password.trim_end()))
+/// });
+///
+/// let elector = Elector::builder(store, "invoices").start()?;
+/// let leadership = elector.wait_for_leadership(Duration::from_secs(10))?;
+/// println!("leading with token {}", leadership.token());
+/// elector.stop()?;
+/// # Ok::<(), taskrunner::election::Error>(())
+/// ```
+///
+/// For tests without a server, use a [`MemoryStore`](crate::election::MemoryStore).
 ///
 /// # From a client of the redis crate
 ///
@@ -114,18 +137,6 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 /// | The server becomes a replica, or a cluster node fails | It [finds the new primary](crate::guide::failover). A replica is reported as `WrongNode` if there is none. |
 /// | The notification connection drops | It reconnects, and a leader verifies its lease. Meanwhile, a handover can take as long as the lease had left. |
 /// | `tr-driver` or `tr-io` panics | The term ends, blocked calls return `Crashed`, and all channels disconnect. Build a new elector. |
-///
-/// # Examples
-///
-/// ```
-/// use taskrunner::election::RedisStore;
-///
-/// let store = RedisStore::open("redis://user:password@127.0.0.1:6379/0")?;
-/// let store = RedisStore::open("unix:///run/redis.sock?db=0&user=user&pass=password")?;
-/// let store = RedisStore::open("redis-cluster://user:password@10.0.0.1,10.0.0.2:7000")?;
-/// let store = RedisStore::open("redis-sentinel://user:password@10.0.0.1,10.0.0.2/mymaster/0")?;
-/// # Ok::<(), taskrunner::election::Error>(())
-/// ```
 #[derive(Clone, Debug)]
 pub struct RedisStore {
     endpoint: Endpoint,
@@ -133,6 +144,10 @@ pub struct RedisStore {
     setters: SetterCalls,
 }
 
+/// # Naming the servers
+///
+/// [`open`](Self::open) takes one URL for any kind of set-up. If you have a list of URLs, use [`cluster`](Self::cluster) or
+/// [`sentinel`](Self::sentinel).
 impl RedisStore {
     /// Reads a URL. It does no I/O: electors report a server that is down, and try again.
     ///
@@ -171,6 +186,21 @@ impl RedisStore {
     ///
     /// A [`Permanent`](crate::election::ErrorKind::Permanent) error if the URL is not one of these. It says what is
     /// wrong, but quotes nothing of the URL, which may contain a password.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::election::{ErrorKind, RedisStore};
+    ///
+    /// let server = RedisStore::open("redis://user:password@127.0.0.1:6379/0")?;
+    /// let socket = RedisStore::open("unix:///run/redis.sock?db=0&user=user&pass=password")?;
+    /// let cluster = RedisStore::open("redis-cluster://user:password@10.0.0.1,10.0.0.2:7000")?;
+    /// let sentinels = RedisStore::open("redis-sentinel://user:password@10.0.0.1,10.0.0.2/mymaster/0")?;
+    ///
+    /// let error = RedisStore::open("redis://127.0.0.1?timeout=5").unwrap_err();
+    /// assert_eq!(error.kind(), ErrorKind::Permanent);
+    /// # Ok::<(), taskrunner::election::Error>(())
+    /// ```
     pub fn open(url: &str) -> Result<Self, Error> {
         Endpoint::parse(url).map(Self::new).map_err(Error::options)
     }
@@ -257,7 +287,10 @@ impl RedisStore {
     pub(crate) fn keeping_sessions(self) -> Self {
         Self { kept: Some(Arc::default()), ..self }
     }
+}
 
+/// # Keys, name look-ups, TLS and logins
+impl RedisStore {
     /// Keeps each group's lease in the key that is this prefix followed by the group's name. With `app:`, the group
     /// `leader` has the key `app:leader`. The prefix may be empty.
     ///
@@ -323,6 +356,10 @@ impl RedisStore {
     /// own authority ([`Tls::with_ca`]), and use TLS for the Sentinels, too.
     ///
     /// Defaults to [`Tls::default`] for `rediss://` URLs.
+    ///
+    /// # Examples
+    ///
+    /// See [`Tls`].
     #[cfg(feature = "tls")]
     #[must_use]
     pub fn with_tls(self, tls: Tls) -> Self {

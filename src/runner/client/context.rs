@@ -16,7 +16,60 @@ use crate::runner::model::Effects;
 use crate::runner::shared::fetched::{FetchedEntry, TaskRun};
 use crate::runner::threads::StopSignal;
 
-/// What a running task can find out about its run.
+/// A handler's first argument: it tells the task when to end, saves its progress, and adds the tasks that follow it.
+///
+/// A short task can ignore it. A long one should call [`sleep`](Self::sleep) between its steps, because a thread cannot
+/// be killed: a cancellation, a timeout or a stop only asks the task to end.
+///
+/// # Examples
+///
+/// A long task that continues from its checkpoint, can be cancelled, and has a follow-up:
+///
+/// ```
+/// use std::time::Duration;
+/// use taskrunner::runner::{Context, Error, ErrorKind, Task, TaskResult, TaskRunner};
+///
+/// fn notify() -> Task<String> {
+///     Task::new("notify")
+/// }
+///
+/// fn import_pages(context: &Context, pages: u64) -> Result<(), Error> {
+///     // After a deploy, a crash or a retry, continue where the last run got to.
+///     let first_page = context.checkpoint()?.unwrap_or(0);
+///     for page in first_page..pages {
+///         context.sleep(Duration::ZERO)?; // Returns an error once the task should end.
+///         println!("importing page {page}");
+///         context.save_checkpoint(&(page + 1))?;
+///         context.report_progress(page + 1, pages)?;
+///     }
+///     // The follow-up is enqueued only if this run succeeds.
+///     context.then(notify(), &format!("imported {pages} pages"))
+/// }
+///
+/// let import = Task::<u64>::new("import").retries(5);
+/// let client = TaskRunner::builder("redis://127.0.0.1/", "shop")
+///     .task(&import, import_pages)
+///     .task(notify(), |_: &Context, text| TaskResult::Ok(println!("{text}")))
+///     .for_test()?; // In production, call `start`.
+/// import.dispatch(&client, &3)?;
+/// client.run_all()?;
+/// client.assert_dispatched(notify(), "imported 3 pages");
+///
+/// // In production, `client.cancel(&id)` cancels a task by the id that `dispatch` returned.
+/// let cancelled = Context::for_test(&import).with_cancellation();
+/// assert_eq!(import_pages(&cancelled, 3).unwrap_err().kind(), ErrorKind::Cancelled);
+/// # Ok::<(), Error>(())
+/// ```
+///
+/// # Methods by purpose
+///
+/// | To | Call |
+/// |---|---|
+/// | [learn about this run](#about-this-run) | [`id`](Self::id), [`attempt`](Self::attempt), [`header`](Self::header), [`due`](Self::due) |
+/// | [end early](#ending-early) | [`sleep`](Self::sleep), [`is_cancelled`](Self::is_cancelled), [`interruptible`](Self::interruptible) |
+/// | [continue after an interruption](#checkpoints-and-progress) | [`checkpoint`](Self::checkpoint), [`save_checkpoint`](Self::save_checkpoint) |
+/// | [start other tasks](#follow-ups-and-batches) | [`then`](Self::then), [`then_after`](Self::then_after) |
+/// | [test a handler](#unit-tests) | [`for_test`](Self::for_test) |
 pub struct Context {
     pub(crate) entry: FetchedEntry,
     pub(crate) scope: Arc<TaskScope>,
@@ -47,32 +100,63 @@ pub(crate) struct TaskScope {
     pub(crate) stopping: Arc<StopSignal>,
 }
 
+/// # About this run
 impl Context {
     /// The id that the task got when it was dispatched. It stays the same when the task is tried again.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Context, Task};
+    ///
+    /// fn log_prefix(context: &Context) -> String {
+    ///     let trace = context.header("trace").unwrap_or("-");
+    ///     format!("{trace} {} {} in {}", context.task(), context.id(), context.queue())
+    /// }
+    ///
+    /// let context = Context::for_test(Task::<()>::new("mail").queue("urgent")).with_header("trace", "a1");
+    /// assert_eq!(log_prefix(&context), format!("a1 mail {} in urgent", context.id()));
+    /// ```
     #[must_use]
     pub fn id(&self) -> &str {
         self.entry.entry().task_id()
     }
 
     /// The task's name.
+    ///
+    /// # Examples
+    ///
+    /// See [`id`](Self::id).
     #[must_use]
     pub fn task(&self) -> &str {
         &self.run().task
     }
 
     /// The [name](crate::runner::Queue::named) of the task's queue. Together with the [id](Self::id), it identifies the task.
+    ///
+    /// # Examples
+    ///
+    /// See [`id`](Self::id).
     #[must_use]
     pub fn queue(&self) -> &str {
         &self.scope.queue
     }
 
     /// The value of one of the task's [headers](Self::headers). Names are case-sensitive.
+    ///
+    /// # Examples
+    ///
+    /// See [`id`](Self::id).
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers().get(name).map(String::as_str)
     }
 
     /// The headers with which the task was dispatched.
+    ///
+    /// # Examples
+    ///
+    /// See [`client`](Self::client).
     #[must_use]
     pub fn headers(&self) -> &BTreeMap<String, String> {
         self.headers.get_or_init(|| self.entry.entry().headers())
@@ -86,6 +170,21 @@ impl Context {
     /// To pass the queue and headers on, use `prepare` with `.queue(context.queue())` and
     /// `.headers(context.headers())`. To dispatch by name, the runner must run or declare that task. The client keeps
     /// working during a graceful stop.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Context, Task, TestClient};
+    ///
+    /// let (audit, client) = (Task::<String>::new("audit"), TestClient::new());
+    /// let context = Context::for_test("charge").with_header("trace", "a1").with_client(&client);
+    ///
+    /// // In the handler: this task is enqueued even if the charge fails afterwards.
+    /// audit.prepare(context.client()).headers(context.headers()).send("charging order 17")?;
+    ///
+    /// assert_eq!(client.dispatched_headers(&audit)[0]["trace"], "a1");
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     #[must_use]
     pub fn client(&self) -> &Client {
         &self.scope.client
@@ -96,6 +195,10 @@ impl Context {
     ///
     /// The first crash also counts for tasks that were fetched but not started, because recording a first start would
     /// cost every task a round trip.
+    ///
+    /// # Examples
+    ///
+    /// See [`is_last_attempt`](Self::is_last_attempt).
     #[must_use]
     pub fn attempt(&self) -> u32 {
         self.entry.entry().attempt()
@@ -103,6 +206,23 @@ impl Context {
 
     /// Whether the task has no [retry](crate::runner::Task::retries) left, so that an error gives it up. It can still run
     /// again after a crash, a stop or a [postponement](crate::runner::Retry::postpone).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Context, Task};
+    ///
+    /// fn mail_server(context: &Context) -> &'static str {
+    ///     if context.is_last_attempt() { "backup" } else { "main" }
+    /// }
+    ///
+    /// let mail = Task::<String>::new("mail").retries(2);
+    /// assert_eq!(mail_server(&Context::for_test(&mail)), "main");
+    ///
+    /// let third = Context::for_test(&mail).with_attempt(3);
+    /// assert_eq!(third.attempt(), 3);
+    /// assert_eq!(mail_server(&third), "backup");
+    /// ```
     #[must_use]
     pub fn is_last_attempt(&self) -> bool {
         !self.has_retry
@@ -112,6 +232,21 @@ impl Context {
     /// several times that were missed, this is the first of them.
     ///
     /// `None` for other tasks, and for a periodic one that somebody has run by hand.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::{Duration, SystemTime};
+    /// use taskrunner::runner::Context;
+    ///
+    /// // A report that runs late still covers the period for which it was due.
+    /// fn end_of_period(context: &Context) -> SystemTime {
+    ///     context.due().unwrap_or_else(SystemTime::now)
+    /// }
+    ///
+    /// let midnight = SystemTime::UNIX_EPOCH + Duration::from_secs(20_000 * 86_400);
+    /// assert_eq!(end_of_period(&Context::for_test("report").with_due(midnight)), midnight);
+    /// ```
     #[must_use]
     pub fn due(&self) -> Option<SystemTime> {
         from_unix_ms(self.entry.entry().due()?)
@@ -122,45 +257,26 @@ impl Context {
     pub fn is_leader(&self) -> bool {
         self.scope.elector.as_ref().is_some_and(|elector| elector.is_leader())
     }
+}
 
-    /// When the task's [timeout](crate::runner::Task::timeout) ends, if it has one.
-    #[must_use]
-    pub fn deadline(&self) -> Option<std::time::Instant> {
-        let left = self.run().deadline()?.saturating_duration_since(Instant::now());
-        Some(std::time::Instant::now() + left)
-    }
-
-    /// Whether the task should end soon, because
-    ///
-    /// - somebody has [cancelled](crate::runner::Client::cancel) it: then it is never tried again, whatever it returns;
-    /// - its [timeout](crate::runner::Task::timeout) has ended: if it returns an error, it is tried again, up to its
-    ///   retries;
-    /// - the task runner is being stopped: if it returns an error, another instance runs it at once, and no attempt
-    ///   is used;
-    /// - another instance has taken the task over. A process that wakes from a freeze may not know that yet.
-    #[must_use]
-    pub fn is_cancelled(&self) -> bool {
-        self.check().is_err()
-    }
-
-    /// A channel for `select!` that disconnects when the task [should end](Self::is_cancelled). Nothing is ever sent on it.
-    #[must_use]
-    pub fn cancelled(&self) -> &Receiver<()> {
-        let end = self.run().end();
-        // Whoever ends tasks may have looked before the channel existed.
-        if self.is_cancelled() {
-            end.set();
-        }
-        end.receiver()
-    }
-
+/// # Ending early
+///
+/// Most tasks need only [`sleep`](Self::sleep). To wait in a `select!`, use [`cancelled`](Self::cancelled). Around a call
+/// that blocks, use [`interruptible`](Self::interruptible).
+impl Context {
     /// Waits between two steps of the task. Returns earlier if the task [should end](Self::is_cancelled).
+    ///
+    /// To check without waiting, pass `Duration::ZERO`.
     ///
     /// # Errors
     ///
     /// - [`Cancelled`](ErrorKind::Cancelled) if the task was cancelled, or another instance has taken it over.
     /// - [`Overrun`](ErrorKind::Overrun) if its timeout has ended.
     /// - [`Stopped`](ErrorKind::Stopped) if the task runner is being stopped.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
         let end_or_deadline = self.run().deadline().map_or(end, |deadline| deadline.min(end));
@@ -172,6 +288,73 @@ impl Context {
             }
             self.cancelled().recv_timeout(end_or_deadline.saturating_duration_since(now)).ok();
         }
+    }
+
+    /// Whether the task should end soon, because
+    ///
+    /// - somebody has [cancelled](crate::runner::Client::cancel) it: then it is never tried again, whatever it returns;
+    /// - its [timeout](crate::runner::Task::timeout) has ended: if it returns an error, it is tried again, up to its
+    ///   retries;
+    /// - the task runner is being stopped: if it returns an error, another instance runs it at once, and no attempt
+    ///   is used;
+    /// - another instance has taken the task over. A process that wakes from a freeze may not know that yet.
+    ///
+    /// # Examples
+    ///
+    /// See [`for_test`](Self::for_test).
+    #[must_use]
+    pub fn is_cancelled(&self) -> bool {
+        self.check().is_err()
+    }
+
+    /// A channel for `select!` that disconnects when the task [should end](Self::is_cancelled). Nothing is ever sent on it.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::crossbeam_channel::{Receiver, never, select};
+    /// use taskrunner::runner::Context;
+    ///
+    /// fn await_reply(context: &Context, replies: &Receiver<String>) -> Option<String> {
+    ///     select! {
+    ///         recv(replies) -> reply => reply.ok(),
+    ///         recv(context.cancelled()) -> _ => None,
+    ///     }
+    /// }
+    ///
+    /// assert_eq!(await_reply(&Context::for_test("ask").with_cancellation(), &never()), None);
+    /// ```
+    #[must_use]
+    pub fn cancelled(&self) -> &Receiver<()> {
+        let end = self.run().end();
+        // Whoever ends tasks may have looked before the channel existed.
+        if self.is_cancelled() {
+            end.set();
+        }
+        end.receiver()
+    }
+
+    /// When the task's [timeout](crate::runner::Task::timeout) ends, if it has one. Use it to limit a call that takes a
+    /// timeout of its own.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::{Duration, Instant};
+    /// use taskrunner::runner::{Context, Task};
+    ///
+    /// fn request_timeout(context: &Context) -> Duration {
+    ///     let time_left = |deadline: Instant| deadline.saturating_duration_since(Instant::now());
+    ///     context.deadline().map_or(Duration::from_secs(60), time_left)
+    /// }
+    ///
+    /// let fetch = Task::<String>::new("fetch").timeout(Duration::from_secs(5));
+    /// assert!(request_timeout(&Context::for_test(&fetch)) <= Duration::from_secs(5));
+    /// ```
+    #[must_use]
+    pub fn deadline(&self) -> Option<std::time::Instant> {
+        let left = self.run().deadline()?.saturating_duration_since(Instant::now());
+        Some(std::time::Instant::now() + left)
     }
 
     /// Makes a blocking call, such as a read or a query, and wakes it with `interrupt` when the task

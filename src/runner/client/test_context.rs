@@ -12,22 +12,26 @@ use crate::runner::model::{AnyTask, DUE_FIELD, Entry, Fields, Tag};
 use crate::runner::settings::Settings;
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
 
-/// For unit tests of the functions that run tasks.
+/// # Unit tests
 ///
-/// # Examples
-///
-/// ```
-/// use taskrunner::runner::{Context, Task};
-///
-/// fn export(context: &Context, pages: u32) -> Result<(), String> {
-///     if context.is_cancelled() { Err(format!("{pages} pages left")) } else { Ok(()) }
-/// }
-///
-/// assert!(export(&Context::for_test("export"), 3).is_ok());
-/// assert!(export(&Context::for_test("export").with_cancellation(), 3).is_err());
-/// ```
+/// These make a context for calling a handler directly. To test retries or follow-ups, use a
+/// [`TestClient`](super::TestClient) instead.
 impl Context {
-    /// A context for the unit test of a task, which needs no server: of its first attempt, on an instance that does not lead.
+    /// A context for a task's first attempt, on an instance that does not lead. It needs no server: it keeps checkpoints in
+    /// memory, and discards follow-ups.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use taskrunner::runner::{Context, Task};
+    ///
+    /// fn export(context: &Context, pages: u32) -> Result<(), String> {
+    ///     if context.is_cancelled() { Err(format!("{pages} pages left")) } else { Ok(()) }
+    /// }
+    ///
+    /// assert!(export(&Context::for_test("export"), 3).is_ok());
+    /// assert!(export(&Context::for_test("export").with_cancellation(), 3).is_err());
+    /// ```
     #[must_use]
     pub fn for_test(task: impl Into<AnyTask>) -> Self {
         let task = task.into();
@@ -52,7 +56,11 @@ impl Context {
         }
     }
 
-    /// Adds a [header](Self::header). For unit tests.
+    /// Adds a [header](Self::header).
+    ///
+    /// # Examples
+    ///
+    /// See [`client`](Self::client).
     #[must_use]
     pub fn with_header(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         let mut headers = self.headers.take().unwrap_or_default();
@@ -62,34 +70,50 @@ impl Context {
 
     /// Sets the [client](Self::client), usually to a [`TestClient`](super::TestClient) that the test checks afterwards.
     /// By default, dispatched tasks are accepted and never run.
+    ///
+    /// # Examples
+    ///
+    /// See [`client`](Self::client).
     #[must_use]
     pub fn with_client(mut self, client: &Client) -> Self {
         Arc::make_mut(&mut self.scope).client = client.clone();
         self
     }
 
-    /// Sets the [queue](Self::queue), which defaults to the task's. For unit tests.
+    /// Sets the [queue](Self::queue), which defaults to the task's.
     #[must_use]
     pub fn with_queue(mut self, queue: &str) -> Self {
         Arc::make_mut(&mut self.scope).queue = queue.into();
         self
     }
 
-    /// With another number of the [attempt](Self::attempt). For unit tests.
+    /// Sets the number of the [attempt](Self::attempt).
+    ///
+    /// # Examples
+    ///
+    /// See [`is_last_attempt`](Self::is_last_attempt).
     #[must_use]
     pub fn with_attempt(self, attempt: u32) -> Self {
         let has_retry = attempt <= self.workflow().test_retries;
         Self { has_retry, ..self }.with(|entry| entry.deliveries = attempt)
     }
 
-    /// With the time at which a periodic task was [due](Self::due). For unit tests.
+    /// Sets the time at which a periodic task was [due](Self::due).
+    ///
+    /// # Examples
+    ///
+    /// See [`due`](Self::due).
     #[must_use]
     pub fn with_due(self, due: SystemTime) -> Self {
         let due = unix_ms(due).to_string();
         self.with(|entry| entry.fields = Fields::from_iter([(DUE_FIELD, due)]))
     }
 
-    /// Of a task that was cancelled, so that it [should end](Self::is_cancelled). For unit tests.
+    /// Cancels the task, so that it [should end](Self::is_cancelled).
+    ///
+    /// # Examples
+    ///
+    /// See [`for_test`](Self::for_test).
     #[must_use]
     pub fn with_cancellation(self) -> Self {
         self.entry.batch.cancel(&HashSet::from([self.id().to_owned()]));

@@ -15,12 +15,50 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{AnyTask, BatchInfo, Task, UniqueLock, batch_id, queue_of_batch};
 use crate::runner::store::{BatchChange, DueTime, RecordName};
 
-/// Any number of tasks, and a final task that is enqueued once when they have all ended. See [`Client::batch`], and
-/// [Batches](crate::guide::workflows#batches) for an example.
+/// Runs any number of tasks, its *members*, and then one *final task* when they have all ended.
 ///
-/// Members start as soon as they are added, but the batch cannot finish before it is [sealed](Self::seal). Dropping it
-/// unsealed cancels its members and releases the unique locks that [`add`](Self::add) took, so that it can be built again.
-/// Its final task never runs.
+/// Open it with [`Client::batch`], [`add`](Self::add) the members, and [`seal`](Self::seal) it. Members start as soon as they
+/// are added. **The final task runs even if some of them have failed or were cancelled**, so let it check the counts.
+///
+/// # Examples
+///
+/// ```
+/// use std::sync::mpsc;
+/// use taskrunner::runner::{Context, Task, TaskResult, TaskRunner};
+///
+/// let (resize, zip) = (Task::<u32>::new("resize"), Task::<String>::new("zip"));
+/// let (report, reports) = mpsc::channel();
+/// let client = TaskRunner::builder("redis://127.0.0.1/", "photos")
+///     .task(&resize, |context: &Context, photo| {
+///         println!("resizing photo {photo} for batch {:?}", context.batch_id());
+///         TaskResult::Ok(())
+///     })
+///     .task(&zip, move |context: &Context, album| -> TaskResult {
+///         let members = context.finished_batch().ok_or("not the final task of a batch")?;
+///         let missing = members.dead + members.cancelled;
+///         Ok(report.send(format!("{album}: {} photos, {missing} missing", members.succeeded))?)
+///     })
+///     .for_test()?; // In production, call `start`, and open the batch with any `Client`.
+///
+/// let mut batch = client.batch(&zip, "summer")?;
+/// batch.add(&resize, &1)?;
+/// batch.add_many(&resize, 2..=20)?;
+/// batch.seal()?;
+///
+/// client.run_all()?;
+/// assert_eq!(reports.try_recv()?, "summer: 20 photos, 0 missing");
+/// assert!(client.batch_info(batch.id())?.is_some_and(|info| info.is_finished));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+///
+/// The guide's [Batches](crate::guide::workflows#batches) also returns a result, and recovers from a failed member.
+///
+/// # Cancelling
+///
+/// To cancel the members of a sealed batch, call [`Client::cancel_batch`]. Its final task still runs.
+///
+/// Dropping an unsealed batch, as when `?` returns early, also cancels its members, and its final task never runs. That
+/// releases the unique locks that [`add`](Self::add) took, so that the batch can be built again.
 ///
 /// If you rebuild it at once, a running member may still be stopping, and new follow-ups wait up to 10 s for the
 /// old batch's other locks.
@@ -62,14 +100,10 @@ enum BatchStage {
     Sealed,
 }
 
+/// # Adding members
 impl Batch {
-    /// Its id, which has only letters, digits and hyphens.
-    #[must_use]
-    pub fn id(&self) -> &str {
-        &self.id
-    }
-
-    /// Dispatches a member, like [`Task::dispatch`], and returns its id.
+    /// Dispatches a member, like [`Task::dispatch`], and returns its id. For many members of one task,
+    /// [`add_many`](Self::add_many) needs fewer round trips.
     ///
     /// Pass the [`Task`] itself. A bare name has the default options, and the log warns once if that loses the declared queue
     /// or uniqueness.
@@ -79,6 +113,10 @@ impl Batch {
     /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the batch is sealed. After
     /// [`Unknown`](ErrorKind::Unknown) nobody knows how many members it has, so it can only be dropped. After any other
     /// error you can go on without this task.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     pub fn add<P, B>(&mut self, task: impl Into<Task<P>>, payload: &B) -> Result<String, Error>
     where
         P: Borrow<B>,
@@ -93,6 +131,22 @@ impl Batch {
     /// # Errors
     ///
     /// Those of [`add`](Self::add) except `Duplicate`; [`Permanent`](ErrorKind::Permanent) for a delay of more than 28 days.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Task, TestClient};
+    ///
+    /// let (upgrade, announce) = (Task::<String>::new("upgrade"), Task::<String>::new("announce"));
+    /// let (client, hour) = (TestClient::new(), Duration::from_secs(3600));
+    /// let mut rollout = client.batch(&announce, "version 2")?;
+    /// rollout.add(&upgrade, "canary")?;
+    /// rollout.add_after(&upgrade, "europe", hour)?;
+    /// rollout.seal()?;
+    /// client.assert_dispatched_after(&upgrade, "europe", hour);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn add_after<P, B>(
         &mut self,
         task: impl Into<Task<P>>,
@@ -112,6 +166,10 @@ impl Batch {
     ///
     /// The first error, as for [`add`](Self::add). The tasks that were dispatched remain members. If you
     /// expect duplicates and need the other ids, use `add`.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     pub fn add_many<P: Serialize>(
         &mut self,
         task: impl Into<Task<P>>,
@@ -119,7 +177,10 @@ impl Batch {
     ) -> Result<Vec<String>, Error> {
         self.add_all::<P>(task.into().as_ref(), None, payloads)
     }
+}
 
+/// # Sealing and watching
+impl Batch {
     /// Declares that all members have been added. If they have ended, or there are none, this enqueues the final task.
     ///
     /// # Errors
@@ -127,6 +188,10 @@ impl Batch {
     /// - [`Transient`](ErrorKind::Transient) and [`Unknown`](ErrorKind::Unknown): it is safe to call it again.
     /// - [`Permanent`](ErrorKind::Permanent) after an [`add`](Self::add) with an unknown outcome.
     /// - [`Lost`](ErrorKind::Lost) if the server no longer has the batch.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     pub fn seal(&mut self) -> Result<(), Error> {
         match self.stage {
             BatchStage::Sealed => return Ok(()),
@@ -145,6 +210,17 @@ impl Batch {
 
         self.coalesce_members();
         Ok(())
+    }
+
+    /// Its id, which has only letters, digits and hyphens. With it, any process can call [`Client::batch_info`],
+    /// [`Client::wait_for_batch`] or [`Client::cancel_batch`].
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.id
     }
 
     /// Lets the coalescing members replace the older tasks of their keys. A failure is only logged, since the batch is

@@ -11,6 +11,9 @@ use crate::runner::store::RunUpdate;
 
 const MAX_CHECKPOINT_BYTES: usize = 64 << 10;
 
+/// # Checkpoints and progress
+///
+/// A checkpoint is for the task's next run, and progress is for people who watch it. Each of these calls is a round trip.
 impl Context {
     /// Reports how far the task has got, for [`Inspector::task`](crate::runner::Inspector::task), `queue show` and the
     /// dashboard. A `total` of 0 means unknown. Each call is a round trip to the server.
@@ -23,6 +26,10 @@ impl Context {
     /// [`Cancelled`](ErrorKind::Cancelled) if another instance has taken the task over; nothing was written.
     /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent) if
     /// the call fails. It is safe to repeat.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     pub fn report_progress(&self, done: u64, total: u64) -> Result<(), Error> {
         self.save(RunUpdate::Progress(Progress { done, total }))
     }
@@ -34,6 +41,10 @@ impl Context {
     ///
     /// Those of [`report_progress`](Self::report_progress), and [`Payload`](ErrorKind::Payload) if the cursor cannot be
     /// written as 64 KiB of JSON.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     pub fn save_checkpoint(&self, cursor: &(impl Serialize + ?Sized)) -> Result<(), Error> {
         self.save(RunUpdate::Checkpoint(to_limited_json(
             "checkpoint",
@@ -49,6 +60,10 @@ impl Context {
     ///
     /// [`Payload`](ErrorKind::Payload) if it has another type. [`Transient`](ErrorKind::Transient),
     /// [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent) if the call fails.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     pub fn checkpoint<T: DeserializeOwned>(&self) -> Result<Option<T>, Error> {
         let in_test = self.workflow().test.as_ref().map(|test| test.saved.clone());
         let saved = match in_test {

@@ -16,6 +16,10 @@ const MAX_FOLLOW_UP_BYTES: usize = 16 << 20;
 /// A coalescing follow-up may have to end another task, so it counts as this many.
 const COALESCING_WORK: usize = 4;
 
+/// # Follow-ups and batches
+///
+/// Use [`then`](Self::then) for a task that depends on this one's success. For one that must start while this one still runs,
+/// dispatch it with [`client`](Self::client).
 impl Context {
     /// Adds a [follow-up](crate::guide::workflows#follow-ups): a task that is enqueued once this one has succeeded, and
     /// only once, however often this one runs. It does no I/O.
@@ -33,6 +37,10 @@ impl Context {
     /// [`Payload`](ErrorKind::Payload) if the payload cannot be written as JSON, or if the run would have more than
     /// 10,000 follow-ups or 16 MiB of them; a [coalescing](Task::coalesce_by) one counts as four.
     /// [`Permanent`](ErrorKind::Permanent) for invalid task options.
+    ///
+    /// # Examples
+    ///
+    /// See [the example above](Self#examples).
     pub fn then<P, B>(&self, task: impl Into<Task<P>>, payload: &B) -> Result<(), Error>
     where
         P: Borrow<B>,
@@ -54,6 +62,21 @@ impl Context {
     ///
     /// Those of [`then`](Self::then); [`Permanent`](ErrorKind::Permanent) for a delay of more than 28 days in a batch, or
     /// 200 years outside one.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Context, Task, TestClient};
+    ///
+    /// let (ship, ask_for_review) = (Task::<u64>::new("ship"), Task::<u64>::new("ask for review"));
+    /// let week = Duration::from_secs(7 * 86_400);
+    /// let client = TestClient::new();
+    /// ship.dispatch(&client, &17)?;
+    /// client.run(&ship, |context: &Context, order| context.then_after(&ask_for_review, &order, week))?;
+    /// client.assert_dispatched_after(&ask_for_review, &17, week);
+    /// # Ok::<(), taskrunner::runner::Error>(())
+    /// ```
     pub fn then_after<P, B>(
         &self,
         task: impl Into<Task<P>>,
@@ -92,12 +115,20 @@ impl Context {
     }
 
     /// The id of the [batch](crate::runner::Batch) of which this task is a member.
+    ///
+    /// # Examples
+    ///
+    /// See [`Batch`](crate::runner::Batch#examples).
     #[must_use]
     pub fn batch_id(&self) -> Option<&str> {
         self.entry.entry().tag().of_group(self.client().group()).batch
     }
 
     /// For the final task of a [batch](crate::runner::Batch), how its members have ended. `None` for other tasks.
+    ///
+    /// # Examples
+    ///
+    /// See [`Batch`](crate::runner::Batch#examples).
     #[must_use]
     pub fn finished_batch(&self) -> Option<BatchInfo> {
         self.entry.entry().finished_batch().or_else(|| self.workflow().test.as_ref()?.finished_batch.clone())
