@@ -495,7 +495,11 @@ impl Builder {
     ///
     /// It is called for a task that is not tried again: its retries are used up, its error [says so](super::Retry::never),
     /// its message cannot be read, or no instance has known it and read its payload for an hour.
-    /// If the callback returns `Ok`, the task has ended. A run whose task another instance has taken over does not call it.
+    /// If the callback returns `Ok`, the task has ended.
+    ///
+    /// A run that knows that another instance has taken its task over does not call it. A run that is in doubt does, for
+    /// example after Redis has restarted or failed over. So the callback can get a task that runs again elsewhere, or has
+    /// succeeded there.
     ///
     /// After an error or a panic it is called again after the reclaim delay, up to
     /// [`failed_task_tries`](Self::failed_task_tries) times. Then the task becomes a dead letter, in the stream
