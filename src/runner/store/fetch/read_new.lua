@@ -6,8 +6,11 @@
 -- Returns a list of all their strings (each entry's id, then its fields' names and values), followed by each entry's number
 -- of fields. EMPTIED, CAPPED or FAILED follows the entries of each stream that it has finished. The reply is flat because the
 -- server needs far longer for a nested table than for a string.
+--#include "../includes/lists.lua"
 
+local streams = KEYS
 local group, consumer, entries_left, bytes_left = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
+local bounds = slice(ARGV, 5)
 
 -- The server holds up to four copies of what a script reads, so this is a fifth of a plain read.
 local LARGEST_STEP = 20
@@ -53,9 +56,9 @@ local function read_stream(stream, most, step)
   end
 end
 
-for i, stream in ipairs(KEYS) do
-  local most = tonumber(ARGV[3 + 2 * i] or entries_left)
-  local first_step = tonumber(ARGV[4 + 2 * i] or LARGEST_STEP)
+for i, stream in ipairs(streams) do
+  local most = tonumber(bounds[2 * i - 1] or entries_left)
+  local first_step = tonumber(bounds[2 * i] or LARGEST_STEP)
   local ending = read_stream(stream, most, first_step)
   if not ending then break end
   reply_count = reply_count + 1
