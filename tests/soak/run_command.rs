@@ -9,6 +9,7 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
+mod capture;
 mod schedule;
 
 use std::collections::BTreeMap;

@@ -24,7 +24,7 @@ use super::reaper::Reaper;
 use super::signals::Signals;
 use super::term::Term;
 use crate::base::{Instant, locked};
-use crate::cli::output::report_repeated;
+use crate::cli::output::{report, report_repeated};
 use crate::jobs::planner::RunEnding;
 use crate::records::RunOutcome;
 
@@ -113,7 +113,11 @@ impl Supervisor<'_> {
         let is_data = self.invocation.is_stdout_data;
         let mut interruption = None;
         if !self.invocation.keeps_unread_output || self.signals.ending().is_some() {
-            interruption = relay.wait_while(|| is_data && capture.is_behind() && Instant::now() < give_up_at);
+            // Any other result is settled, and its notification and the next leader must not wait.
+            if is_data && capture.is_behind() && ending.outcome() == RunOutcome::Succeeded {
+                report("the command has ended; waiting up to a minute for the reader of its standard output");
+                interruption = relay.wait_while(|| capture.is_behind() && Instant::now() < give_up_at);
+            }
             capture.drop_unread();
         } else if is_data && capture.is_behind() {
             let warning = "the command's standard output is still waiting for its reader; the rest is lost if taskrunner \

@@ -9,10 +9,9 @@ use rustix::io::ioctl_fionbio;
 use super::*;
 
 const LOSS: &str = "cannot pass the command's standard output on";
+const WAITING: &str = "waiting up to a minute for the reader";
 /// Less than a pipe holds, so the command ends although nobody reads.
 const DUMP: &str = "echo dump; echo dumped >> $OUT";
-/// Once the command has ended, its output gets 5 s in any case.
-const PAST_THE_DRAIN: Duration = Duration::from_secs(6);
 
 fn start(scene: &Scene, options: &[&str], script: &str, stdout: impl Into<OwnedFd>) -> Process {
     let mut command = scene.command(&["--capture"]);
@@ -88,7 +87,7 @@ fn a_slow_reader_gets_all_of_the_output() {
         let (scene, (mut reader, writer)) = (Scene::new(), pipe());
         let mut run = start(&scene, &[], DUMP, writer);
         scene.wait_for("dumped");
-        thread::sleep(PAST_THE_DRAIN);
+        run.prints(WAITING);
 
         let read = thread::spawn(move || {
             let mut text = String::new();
@@ -126,12 +125,10 @@ fn a_stop_or_a_timeout_ends_the_wait_for_a_reader_that_hangs() {
 
 #[test]
 #[ignore = "slow"]
-fn a_reader_that_hangs_holds_a_run_for_a_minute_at_most() {
+fn a_failed_command_does_not_wait_for_a_reader_that_hangs() {
     let (scene, (_reader, writer)) = (Scene::new(), full_blocking_pipe());
-    let run = start(&scene, &[], DUMP, writer);
-    scene.wait_for("dumped");
-    thread::sleep(Duration::from_secs(60));
-    ends_with(run, 74, LOSS);
+    let (status, said) = end(start(&scene, &[], "echo dump; exit 7", writer));
+    assert!(status == 7 && said.contains(LOSS) && !said.contains(WAITING), "{status}: {said}");
 }
 
 #[test]
