@@ -63,6 +63,11 @@ fn is_zombie(pid: Pid) -> bool {
     stat.get(THREADS).is_some_and(|threads| stat[STATE] == "Z" && matches!(threads.as_str(), "0" | "1"))
 }
 
+/// Whether a process is gone, or only waits to be reaped.
+pub(crate) fn has_ended(pid: Pid) -> bool {
+    is_zombie(pid) || test_kill_process(pid) == Err(Errno::SRCH)
+}
+
 /// Whether a process below this one is still in its session, which a daemon leaves.
 pub(crate) fn has_background(except: Option<Pid>) -> bool {
     let session = |pid: Pid| stat(pid.as_raw_nonzero().get()).into_iter().nth(SESSION);

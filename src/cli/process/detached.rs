@@ -35,6 +35,7 @@ const TRAP_PART: u32 = 5;
 /// How long a service manager may take to signal the keeper after it has signalled the shell.
 const SIGNAL_SPREAD: Duration = Duration::from_millis(100);
 /// How long a command that ignores a signal from outside may take to end. It may have sent that signal itself, as it exits.
+/// A service manager's signal looks the same, and then the trap may be what ends the command, so this has to be short.
 const EXIT_AFTER_SIGNAL: Duration = Duration::from_secs(1);
 /// Tells a held shell that its command has ended. Each further signal makes it read another line.
 const COMMAND_HAS_ENDED: &[u8] = &[b'\n'; 64];
@@ -162,11 +163,15 @@ impl ShellLink {
         self.has_detached.load(Ordering::SeqCst)
     }
 
-    /// Whether the detached command is known to have ended, so that the shell is ending by itself.
-    pub(crate) fn has_command_ended(&mut self, shell: Pid) -> bool {
-        // The shell reports before it starts its trap's processes, so the report is read after the look at them.
-        self.status.pid().is_some()
-            && (!descendants::has_running_child(shell) || self.status.observation().is_some())
+    /// Whether the detached command, or the last one of its pipeline, is known to have ended.
+    pub(crate) fn has_command_ended(&mut self) -> bool {
+        // After the report, its id may belong to another process.
+        self.status.observation().is_some() || self.status.pid().is_some_and(descendants::has_ended)
+    }
+
+    /// Whether a stop signal has reached the keeper or the shell.
+    pub(crate) fn is_signalled(&self) -> bool {
+        self.is_keeper_signalled.load(Ordering::SeqCst) || self.is_shell_signalled()
     }
 
     /// Takes note of the shell's end. Returns the result of its `EXIT` trap, if it has one.
@@ -209,7 +214,7 @@ impl ShellLink {
         let now = Instant::now();
         let release_at = match self.release_by.map(|limit| limit.min(latest)) {
             Some(limit) if !self.awaited.is_disjoint(&descendants::running_but(Some(shell))) => limit,
-            Some(limit) if wants_status && !self.has_command_ended(shell) => {
+            Some(limit) if wants_status && !self.has_command_ended() => {
                 limit.min(*self.signalled_at.get_or_insert(now) + EXIT_AFTER_SIGNAL)
             }
             Some(_) => now,
@@ -225,9 +230,11 @@ impl ShellLink {
 
     fn release(&mut self, shell: Pid, wants_status: bool) {
         self.watch.end();
+        // `wait` waits for a whole pipeline, so any child that is left could keep the trap from running.
         if let Some(mut hold) = self.hold.take()
             && wants_status
-            && self.has_command_ended(shell)
+            && self.has_command_ended()
+            && !descendants::has_running_child(shell)
         {
             // The pipe is empty and this process holds its other end, so the write neither blocks nor fails.
             hold.write_all(COMMAND_HAS_ENDED).ok();

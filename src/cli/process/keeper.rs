@@ -145,6 +145,16 @@ impl Keeper<'_> {
                 self.sleep(wake_at.min(check_at))?;
             }
         }
+
+        // The shell was to report the status, but has reaped its command during a trap.
+        if self.verdict.wants_detached_status()
+            && self.shell.as_mut().is_some_and(|shell| shell.status.pid().is_some())
+        {
+            self.supervisor.print(
+                "the status of the command before the final & is unknown, since a signal ended its shell's wait; the run \
+                 does not count as failed",
+            );
+        }
         Ok(())
     }
 
@@ -182,7 +192,7 @@ impl Keeper<'_> {
 
     /// Whether there is a waiting shell whose command has ended.
     fn is_shell_ending(&mut self) -> bool {
-        self.waiting_shell().zip(self.shell.as_mut()).is_some_and(|(pid, shell)| shell.has_command_ended(pid))
+        self.verdict.is_shell_waiting() && self.shell.as_mut().is_some_and(ShellLink::has_command_ended)
     }
 
     /// When the command gets SIGTERM, unless a renewal arrives.
@@ -370,6 +380,9 @@ impl Keeper<'_> {
         let has_detached_ended = self.is_shell_ending();
         let is_shell_alone = has_detached_ended && descendants::running_but(self.waiting_shell()).is_empty();
         self.note_detached_status();
+        if self.shell.as_ref().is_some_and(ShellLink::is_signalled) {
+            self.note(Observation::Signalled);
+        }
         self.note(Observation::Stop { cause, has_detached_ended });
 
         if matches!(self.stage, Stage::Lingering { .. }) && !is_shell_alone {
@@ -388,6 +401,8 @@ impl Keeper<'_> {
         }
 
         if is_shell_alone {
+            // This keeps `terminate_the_rest` away from the trap.
+            self.signalled.push((getpgrp(), Signal::TERM));
             // It may be suspended.
             kill_process(self.command, Signal::CONT).ok();
             return;

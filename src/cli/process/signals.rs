@@ -102,7 +102,12 @@ impl Signals {
         self.stop.get()
     }
 
-    /// If a stop signal has arrived, the ending of a command that it has killed. Discards other signals.
+    /// Whether a stop signal has been noted, or may be waiting. It takes no signal from the channel.
+    pub(crate) fn may_be_stopping(&self) -> bool {
+        self.stop.get().is_some() || !self.incoming.is_empty()
+    }
+
+    /// Returns [`RunEnding::Stopped`] with the stop signal, or `None` if none has arrived. Discards other signals.
     pub(crate) fn ending(&self) -> Option<RunEnding> {
         // As a raw status, a signal's number means that the signal has killed the command.
         self.stop_within(Duration::ZERO).map(|signal| RunEnding::Stopped(ExitStatus::from_raw(signal)))

@@ -31,6 +31,8 @@ pub(crate) enum Observation {
     Orphaned(ExitStatus),
     /// The same, after a trap of the line has run. That may have ended the command on purpose.
     OrphanedAfterTrap(ExitStatus),
+    /// A stop signal has reached the run's processes. Before our stop, somebody else has sent it.
+    Signalled,
     /// The keeper is about to stop the run. Only the first stop counts.
     Stop { cause: Cause, has_detached_ended: bool },
 }
@@ -40,6 +42,7 @@ pub(super) struct Verdict {
     status: Option<ExitStatus>,
     is_shell_waiting: bool,
     stop: Option<Cause>,
+    has_foreign_signal: bool,
     detached: DetachedResult,
     has_sent_failure: bool,
 }
@@ -75,6 +78,9 @@ impl Verdict {
             Observation::WaitedAfterSignal(status) | Observation::Orphaned(status) => {
                 let result = if is_killed(status) {
                     DetachedResult::Hidden
+                } else if self.stop.is_some() && !self.has_foreign_signal {
+                    // The only signal was ours, and the command had ended before it.
+                    DetachedResult::Failed
                 } else {
                     DetachedResult::FailedAfterSignal
                 };
@@ -84,6 +90,7 @@ impl Verdict {
                 let result = if is_killed(status) { DetachedResult::Hidden } else { DetachedResult::Excused };
                 self.detached_ended(status, result);
             }
+            Observation::Signalled => self.has_foreign_signal |= self.stop.is_none(),
             Observation::Stop { .. } if self.stop.is_some() => {}
             Observation::Stop { cause, has_detached_ended } => {
                 self.stop = Some(cause);
@@ -156,8 +163,10 @@ fn is_stop_signal(status: ExitStatus) -> bool {
     status.code().is_some_and(|code| STOP_SIGNALS.contains(&(code - SIGNAL_BASE)))
 }
 
+/// Whether it has died of a signal that asks a process to end. A crash or an out-of-memory kill is a failure.
 fn is_killed(status: ExitStatus) -> bool {
-    is_stop_signal(status) || status.code().is_none_or(|code| code == SIGNAL_BASE + SIGHUP)
+    let signal = status.signal().or(status.code().map(|code| code - SIGNAL_BASE));
+    signal.is_some_and(|signal| signal == SIGHUP || STOP_SIGNALS.contains(&signal))
 }
 
 pub(crate) fn exit_code(code: u8) -> ExitStatus {

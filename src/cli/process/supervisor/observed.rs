@@ -33,8 +33,10 @@ pub(super) struct Observed {
     pub(super) leftovers: Option<String>,
     /// The result of the command before a crontab line's final `&`, if that has failed by itself.
     detached_failure: Option<ExitStatus>,
-    /// Whether that failure followed a signal. Whether the signal was part of a stop is decided when the run ends.
+    /// Whether that failure followed a signal that may be part of a service manager's stop.
     is_failure_signalled: bool,
+    /// When that is ruled out, unless this process has got a stop signal too.
+    judge_at: Option<Instant>,
     /// Why a status of that command does not count as a failure.
     detached_warning: Option<String>,
     /// Whether the waiting shell has an `EXIT` trap that has not ended.
@@ -75,6 +77,7 @@ impl Observed {
             Message::DetachedFailedAfterSignal(status) => {
                 self.detached_failure = Some(status);
                 self.is_failure_signalled = true;
+                self.judge_at = Some(Instant::now() + SIGNAL_SKEW);
             }
             Message::DetachedHidden(status) => {
                 self.detached_warning = Some(format!(
@@ -108,6 +111,18 @@ impl Observed {
         }
     }
 
+    /// Makes a failure after a signal final if no stop has come with it, so that other processes do not delay its alert and
+    /// a later stop does not erase it. Returns when to call this again.
+    pub(super) fn judge_signalled_failure(&mut self, invocation: &Invocation, signals: &Signals) -> Instant {
+        if self.judge_at.take_if(|at| Instant::now() >= *at).is_some()
+            && !signals.may_be_stopping()
+            && let Some(status) = self.detached_failure
+        {
+            self.note(Message::DetachedFailed(status), invocation);
+        }
+        self.judge_at.unwrap_or(Instant::NEVER)
+    }
+
     /// Takes note that the supervisor has killed what was left. That includes the keeper, which can no longer report the trap.
     pub(super) fn note_final_kill(&mut self, invocation: &Invocation) {
         if self.is_trap_pending {
@@ -115,11 +130,20 @@ impl Observed {
         }
     }
 
-    /// Logs a status that does not count as a failure, unless a service manager's stop explains it.
+    /// Logs a status that does not count as a failure. A stop explains a death by its signal, but not every other status.
     pub(super) fn warn_of_detached_status(&self, invocation: &Invocation, signals: &Signals) {
-        if let Some(warning) = &self.detached_warning
-            && signals.stop_within(SIGNAL_SKEW).is_none()
-        {
+        let warning = match self.detached_failure {
+            Some(status) if status.code() == Some(CHILD_TERMINATED) => None,
+            Some(status) => self.own_detached_failure(signals).is_none().then(|| {
+                format!(
+                    "the command before the final & ended with {} after a signal, but the run does not count as \
+                     failed, since taskrunner is stopping too",
+                    RunEnding::Exited(status)
+                )
+            }),
+            None => self.detached_warning.clone().filter(|_| signals.stop_within(SIGNAL_SKEW).is_none()),
+        };
+        if let Some(warning) = warning {
             let message = format!("{}{warning}", invocation.message_prefix());
             report_repeated(&message, &message);
         }
@@ -142,7 +166,7 @@ impl Observed {
         if let Some(shell_status) = self.shell_before_leftovers(exit, invocation)
             && (shell_status.success() || !is_interrupted)
         {
-            return Ok(RunEnding::Lingered(shell_status));
+            return Ok(self.lingered(shell_status));
         }
         if is_interrupted {
             return Ok(RunEnding::Stopped(exit.status));
@@ -150,7 +174,7 @@ impl Observed {
 
         Ok(match (exit.cause, self.stopped_as) {
             (Some(Cause::Exit), _) => RunEnding::Exited(exit.status),
-            (Some(Cause::Linger), _) => RunEnding::Lingered(exit.status),
+            (Some(Cause::Linger), _) => self.lingered(exit.status),
             (Some(Cause::Terminal), _) => RunEnding::NeedsTerminal,
             (Some(Cause::Order) | None, Some(ending)) => ending,
             _ if self.is_demoted => RunEnding::Demoted(term.demotion_reason()),
@@ -158,6 +182,16 @@ impl Observed {
             (Some(_), _) => RunEnding::Demoted(Reason::Expired),
             (None, _) => RunEnding::KeeperKilled,
         })
+    }
+
+    /// The ending after a stop that came when the command had exited. A keeper that has reported names any leftover
+    /// processes, so without names it has found the waiting shell alone.
+    fn lingered(&self, status: ExitStatus) -> RunEnding {
+        if self.report.is_some() && self.leftovers.is_none() {
+            RunEnding::Exited(status)
+        } else {
+            RunEnding::Lingered(status)
+        }
     }
 
     /// A command that was never started, or has lost its keeper, counts as ended by a signal.

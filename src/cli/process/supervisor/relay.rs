@@ -76,7 +76,8 @@ impl<'a> Relay<'a> {
 
         loop {
             self.enforce_background_limit();
-            let pause = self.time_to_lease_check().min(self.next_limit().time_left());
+            let judge_at = self.observed.judge_signalled_failure(invocation, signals);
+            let pause = self.time_to_lease_check().min(self.next_limit().min(judge_at).time_left());
             select! {
                 recv(messages) -> message => {
                     let Ok(message) = message else { return };
@@ -117,7 +118,7 @@ impl<'a> Relay<'a> {
     }
 
     /// Lets the run last while its output `is_pending`, after the keeper has ended. Whatever would have stopped the command
-    /// ends the wait. Returns how that ends the run.
+    /// ends the wait, and its ending is returned. `None` means that the output is no longer pending.
     pub(super) fn wait_while(&mut self, is_pending: impl Fn() -> bool) -> Option<RunEnding> {
         let signals = self.supervisor.signals;
         // A stop signal may have been taken from the channel since the keeper's end.

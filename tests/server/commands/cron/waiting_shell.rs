@@ -25,11 +25,16 @@ struct WaitingRun {
 impl WaitingRun {
     /// The line begins with `setup`. The script has the same shell.
     fn start(shell: &str, setup: &str, script: &str) -> Self {
+        Self::launch("1h", shell, &format!("{setup};"), script)
+    }
+
+    /// `setup` includes the operator that comes before the script.
+    fn launch(grace: &str, shell: &str, setup: &str, script: &str) -> Self {
         let job = JobFixture::new(Mode::Cron, "", script);
-        let line = format!("echo $$ > shell; {setup}; {shell} job.sh &");
+        let line = format!("echo $$ > shell; {setup} {shell} job.sh &");
         let crontab = job.fleet.read("crontab").replace("sh job.sh", &line);
         job.fleet.write("crontab", &format!("SHELL=/bin/{shell}\n{crontab}"));
-        let machine = job.lead(&[&NOTIFY[..], &["--grace", "1h"]].concat());
+        let machine = job.lead(&[&NOTIFY[..], &["--grace", grace]].concat());
         job.control("run");
 
         let pid = job.fleet.wait_for_lines("shell", 1)[0].parse().ok().and_then(Pid::from_raw);
@@ -57,8 +62,16 @@ impl WaitingRun {
         freeze(self.shell.as_raw_pid().unsigned_abs());
         self.go();
         let children = fs::read_to_string(format!("/proc/{0}/task/{0}/children", self.shell));
-        let stat = format!("/proc/{}/stat", children.expect("the shell exists").trim());
+        let children = children.expect("the shell exists");
+        // The script is its youngest child.
+        let stat = format!("/proc/{}/stat", children.split_whitespace().last().expect("it has a child"));
         wait_until(|| fs::read_to_string(&stat).map_or(true, |stat| stat.contains(") Z ")));
+    }
+
+    /// The keeper notes that every second, and shows no sign of it.
+    fn wait_until_known_to_ignore_sigterm(&self) {
+        self.job.fleet.wait_for_lines("ready", 1);
+        thread::sleep(PAST_THE_CHECK);
     }
 
     fn resume_shell_after_the_check(&self) {
@@ -96,7 +109,9 @@ impl WaitingRun {
 
     #[track_caller]
     fn assert_succeeded(&self) {
-        assert_eq!(self.result().outcome, Succeeded);
+        let run = self.result();
+        assert_eq!(run.outcome, Succeeded);
+        assert!(!run.detail.contains("names unknown"), "{run:?}");
         assert_eq!(self.job.fleet.read("notified"), "");
     }
 
@@ -261,6 +276,106 @@ fn a_service_manager_that_signals_all_processes_causes_no_failure() {
             run.machine.wait();
             run.job.wait_for_runs(&[Succeeded]);
             assert_eq!(run.job.fleet.read("notified"), "", "{shell}: {handler}");
+            if handler != "true" {
+                run.machine.prints("ended with exit status 1 after a signal");
+            }
         });
     }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_trap_may_end_a_command_that_ignores_a_service_managers_signal() {
+    side_by_side(SHELLS, |shell| {
+        let script = format!("trap '' TERM; echo > ready; {WAIT_FOR_GO}");
+        let mut run = WaitingRun::start(shell, "trap 'kill -9 $!' EXIT", &script);
+        run.wait_until_known_to_ignore_sigterm();
+        run.machine.signal(Signal::TERM);
+        run.machine.prints("letting the run finish");
+        kill_process_group(getpgid(Some(run.shell)).expect("it runs"), Signal::TERM).expect("it is sent");
+        run.machine.wait();
+        run.job.wait_for_runs(&[Succeeded]);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_status_that_the_shell_discards_during_its_trap_is_logged_as_unknown() {
+    side_by_side(SHELLS, |shell| {
+        let setup = "trap 'echo > trapped; while kill -0 $!; do sleep 0.05; done' EXIT";
+        let script = format!(
+            "trap '' TERM; echo > ready; {WAIT_FOR_GO}; kill 0; until [ -e trapped ]; do sleep 0.05; done; exit 7"
+        );
+        let run = WaitingRun::start(shell, setup, &script);
+        run.wait_until_known_to_ignore_sigterm();
+        run.go();
+        run.machine.prints("the status of the command before the final & is unknown");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_trap_that_a_stop_finds_alone_has_the_whole_grace_period() {
+    side_by_side(SHELLS, |shell| {
+        // Other processes get SIGTERM after three quarters of it.
+        let setup = "mkdir lock; trap 'kill -STOP $$; sleep 9.5 && rmdir lock' EXIT";
+        let run = WaitingRun::launch("12s", shell, &format!("{setup};"), WAIT_FOR_GO);
+        run.go();
+        wait_until(|| run.shell_field("State").starts_with('T'));
+        run.request_next_run();
+        let detail = run.result().detail;
+        assert!(!run.is_locked(), "{shell}");
+        assert_eq!(detail, "exit status 0");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_failure_before_a_stop_counts_although_the_shell_has_another_child() {
+    side_by_side(SHELLS, |shell| {
+        let run = WaitingRun::start(shell, "sleep 600 & true", &format!("{WAIT_FOR_GO}; exit 7"));
+        run.end_script_behind_paused_shell();
+        run.request_next_run();
+        run.assert_failed(SEVEN);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_pipeline_whose_last_command_has_ended_does_not_keep_the_trap_from_running() {
+    side_by_side(SHELLS, |shell| {
+        let setup = "mkdir lock; trap 'rmdir lock; kill -9 $(cat first)' EXIT";
+        let first = "sh -c 'trap \"\" TERM; echo $$ > first; exec sleep 600'";
+        let run = WaitingRun::launch("1h", shell, &format!("{setup}; {first} |"), WAIT_FOR_GO);
+        run.job.fleet.wait_for_lines("first", 1);
+        run.end_script_behind_paused_shell();
+        run.request_next_run();
+        run.assert_succeeded();
+        assert!(!run.is_locked(), "{shell}");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_failure_before_the_machines_own_stop_counts_although_that_signals_the_shell() {
+    side_by_side(SHELLS, |shell| {
+        let mut run = WaitingRun::start(shell, "(sleep 600 &)", &format!("{WAIT_FOR_GO}; exit 7"));
+        run.end_script_behind_paused_shell();
+        run.machine.signal(Signal::TERM);
+        run.machine.prints("letting the run finish");
+        run.machine.signal(Signal::TERM);
+        run.machine.wait();
+        run.job.wait_for_runs(&[Failed]);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_failure_after_the_scripts_own_signal_is_notified_while_another_process_goes_on() {
+    side_by_side(SHELLS, |shell| {
+        let script = format!("trap '' TERM; sleep 600 & {WAIT_FOR_GO}; kill 0; exit 7");
+        let run = WaitingRun::start(shell, "true", &script);
+        run.go();
+        assert_eq!(run.job.fleet.wait_for_lines("notified", 1), [format!("failed: {SEVEN}")]);
+    });
 }

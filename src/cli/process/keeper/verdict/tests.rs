@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
-use signal_hook::consts::{SIGKILL, SIGTERM};
+use signal_hook::consts::{SIGKILL, SIGSEGV, SIGTERM};
 
 use super::*;
 
@@ -30,13 +30,18 @@ struct World {
     stopped_code: u8,
     /// The shell's status if our stop reaches its trap.
     stopped_shell: ExitStatus,
+    /// Whether another process makes our stop signal the group although the command has ended.
+    has_leftovers: bool,
     ended_with: Option<u8>,
     was_command_stopped: bool,
     is_stopping: bool,
     is_shell_signalled: bool,
+    /// Whether somebody else's signal came before our stop, and before the shell had the status.
+    is_in_doubt: bool,
     has_shell_waited: bool,
     /// Once the shell has reported the status, a signal no longer changes its own.
     has_waited_undisturbed: bool,
+    has_waited_during_stop: bool,
     has_shell_exited: bool,
 }
 
@@ -44,12 +49,13 @@ impl World {
     fn random(random: &mut StdRng) -> Self {
         let mut code = |codes: &[u8]| *codes.choose(random).expect("there are some");
         let mut world = Self {
-            own_code: code(&[0, 0, 1, 7, 127]),
+            own_code: code(&[0, 0, 1, 7, 127, TERMINATED]),
             stopped_code: code(&[0, 1, TERMINATED]),
             ..Self::default()
         };
         let shells = [exit_code(0), exit_code(1), exit_code(TERMINATED), ExitStatus::from_raw(SIGKILL)];
         world.stopped_shell = *shells.choose(random).expect("there are some");
+        world.has_leftovers = random.random();
         world.see(Observation::Detached);
         world
     }
@@ -71,6 +77,7 @@ impl World {
             Event::ShellWaits if !self.has_shell_waited && !self.has_shell_exited => {
                 let Some(status) = self.ended_with.map(exit_code) else { return };
                 self.has_shell_waited = true;
+                self.has_waited_during_stop = self.is_stopping;
                 self.has_waited_undisturbed = !self.is_shell_signalled;
                 self.see(match self.is_shell_signalled {
                     true => Observation::WaitedAfterSignal(status),
@@ -78,11 +85,15 @@ impl World {
                 });
             }
             Event::ShellExits if !self.has_shell_exited => self.exit_shell(),
-            Event::ShellIsSignalled => self.is_shell_signalled = true,
+            Event::ShellIsSignalled => {
+                self.is_shell_signalled = true;
+                self.is_in_doubt = !self.is_stopping && !self.has_shell_waited;
+                self.see(Observation::Signalled);
+            }
             Event::KeeperStops => {
                 let has_detached_ended = self.ended_with.is_some();
                 self.was_command_stopped |= !has_detached_ended;
-                self.is_shell_signalled |= !has_detached_ended;
+                self.is_shell_signalled |= !has_detached_ended || self.has_leftovers;
                 self.is_stopping = true;
                 self.see(Observation::Stop { cause: Cause::Order, has_detached_ended });
             }
@@ -104,12 +115,18 @@ impl World {
         self.see(Observation::Exited(status));
     }
 
-    fn failures(&self) -> Vec<Option<i32>> {
-        let code = |message: &Message| match message {
-            Message::DetachedFailed(status) | Message::DetachedFailedAfterSignal(status) => status.code(),
-            _ => None,
-        };
-        self.sent.iter().map(code).collect()
+    /// What the supervisor has to hear. Only a plain failure is sure to count.
+    fn expected(&self) -> Option<Message> {
+        let status = exit_code(self.own_code);
+        match self.own_code {
+            0 => None,
+            _ if self.was_command_stopped => None,
+            // After a signal to the shell, this may be the status of an interrupted `wait`.
+            TERMINATED if !self.has_waited_undisturbed => Some(Message::DetachedHidden(status)),
+            TERMINATED if self.has_waited_during_stop => None,
+            _ if self.is_in_doubt => Some(Message::DetachedFailedAfterSignal(status)),
+            _ => Some(Message::DetachedFailed(status)),
+        }
     }
 }
 
@@ -129,9 +146,7 @@ fn in_any_order_a_failure_counts_once_unless_our_stop_has_reached_the_command() 
             world.apply(*event);
         }
 
-        let has_failed = world.own_code != 0 && !world.was_command_stopped;
-        let expected = Vec::from_iter(has_failed.then_some(Some(i32::from(world.own_code))));
-        assert_eq!(world.failures(), expected, "seed {seed}: {events:?}");
+        assert_eq!(world.sent, Vec::from_iter(world.expected()), "seed {seed}: {events:?}");
         let cause = if world.is_stopping { Cause::Order } else { Cause::Exit };
         assert_eq!(world.verdict.report(), Report::Ended { status: exit_code(0), cause }, "seed {seed}");
         orders.insert(events);
@@ -169,6 +184,14 @@ fn what_a_lines_own_trap_does_with_a_signal_is_no_failure() {
     for killed in [ExitStatus::from_raw(SIGTERM), exit_code(TERMINATED)] {
         let orphaned = [Observation::Exited(exit_code(0)), Observation::OrphanedAfterTrap(killed)];
         assert_eq!(failure_after(&orphaned), Some(Message::DetachedHidden(killed)));
+    }
+}
+
+#[test]
+fn an_orphan_that_crashes_or_is_killed_has_failed() {
+    for status in [SIGSEGV, SIGKILL].map(ExitStatus::from_raw) {
+        let orphaned = [Observation::Exited(exit_code(0)), Observation::Orphaned(status)];
+        assert_eq!(failure_after(&orphaned), Some(Message::DetachedFailedAfterSignal(status)));
     }
 }
 
