@@ -1,11 +1,13 @@
 //! Commands before a final `&` that end just as their keeper looks for background processes, 3 s after their line.
 
 use std::fs;
+use std::time::Duration;
 
 use harness::command_line::taskrunner;
 use harness::{CAP, Process, Server, eventually, rounds};
 use taskrunner::election::{RunOutcome, group_status};
 
+const CHECK: Duration = Duration::from_secs(3);
 /// Each round has a machine with this many jobs. Every other one fails.
 const JOBS: u32 = 50;
 /// The commands sleep for this long, and up to [`SPAN_SECONDS`] longer. Starting them takes the rest of the 3 s.
@@ -17,26 +19,38 @@ const TRAP: &str = "sleep 0; i=0; while [ $i -lt 3000 ]; do i=$((i + 1)); done; 
 #[test]
 fn a_sweep_across_the_check_loses_no_failure_and_kills_no_trap() {
     let round_count = rounds(20, 1);
-    let mut faults = Vec::new();
+    let mut sweep = Sweep::default();
     for round in 0..round_count {
         let seconds = |job| {
             SHORTEST_SECONDS
                 + SPAN_SECONDS * f64::from(job * round_count + round) / f64::from(JOBS * round_count)
         };
-        faults.extend(run_each_job_once(seconds));
+        run_each_job_once(seconds, &mut sweep);
     }
-    eprintln!("keeper's check: {} faults in {} runs", faults.len(), JOBS * round_count);
+    let Sweep { faults, early, late } = sweep;
+    eprintln!(
+        "keeper's check: {} faults in {early} runs that ended before it and {late} after it",
+        faults.len()
+    );
     assert!(faults.is_empty(), "{faults:#?}");
+    assert!(early > 0 && late > 0, "the sweep has missed the check");
 }
 
-/// Returns what has gone wrong.
-fn run_each_job_once(seconds: impl Fn(u32) -> f64) -> Vec<String> {
+#[derive(Default)]
+struct Sweep {
+    faults: Vec<String>,
+    /// How many traps began before the check was due, and how many after.
+    early: u32,
+    late: u32,
+}
+
+fn run_each_job_once(seconds: impl Fn(u32) -> f64, sweep: &mut Sweep) {
     let (server, dir) = (Server::start(), tempfile::tempdir().expect("a temporary directory can be made"));
     let (url, code) = (server.url(), |job| job % 2 * 7);
     let line = |job| {
         let work = format!("sh -c 'sleep {:.6}; exit {}'", seconds(job), code(job));
         format!(
-            "# taskrunner: name={job}\n0 3 29 2 * lock=lock{job}; mkdir $lock; trap '{TRAP}' EXIT; {work} &\n"
+            "# taskrunner: name={job}\n0 3 29 2 * lock=lock{job}; mkdir $lock; trap ': > ended{job}; {TRAP}' EXIT; : > began{job}; {work} &\n"
         )
     };
     fs::write(dir.path().join("crontab"), String::from_iter((0..JOBS).map(line)))
@@ -51,7 +65,7 @@ fn run_each_job_once(seconds: impl Fn(u32) -> f64) -> Vec<String> {
         Process::capture(&mut taskrunner(&["job", "run", "--redis", &url, "--group", &group(job)])).finish();
     }
 
-    let mut faults = Vec::new();
+    let written_at = |name: String| fs::metadata(dir.path().join(name)).and_then(|file| file.modified()).ok();
     for job in 0..JOBS {
         let run = eventually(CAP, || {
             let run = status(job).last_run;
@@ -62,11 +76,15 @@ fn run_each_job_once(seconds: impl Fn(u32) -> f64) -> Vec<String> {
         });
         let expected = if code(job) == 0 { RunOutcome::Succeeded } else { RunOutcome::Failed };
         if run.outcome != expected {
-            faults.push(format!("exit {} after {:.6} s: {}", code(job), seconds(job), run.detail));
+            sweep.faults.push(format!("exit {} after {:.6} s: {}", code(job), seconds(job), run.detail));
         }
         if dir.path().join(format!("lock{job}")).exists() {
-            faults.push(format!("the trap after {:.6} s has left its lock", seconds(job)));
+            sweep.faults.push(format!("the trap after {:.6} s has left its lock", seconds(job)));
+        }
+        match written_at(format!("began{job}")).zip(written_at(format!("ended{job}"))) {
+            Some((began, ended)) if ended < began + CHECK => sweep.early += 1,
+            Some(_) => sweep.late += 1,
+            None => sweep.faults.push(format!("the trap after {:.6} s has not begun", seconds(job))),
         }
     }
-    faults
 }
