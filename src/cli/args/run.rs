@@ -203,7 +203,7 @@ Exit status: the command's own, or
   0         this period's run is already done (with --once-per)
   64        invalid option or URL
   69        Redis error, or a process could not be started
-  74        the command tried to use the terminal, and was stopped
+  74        the command tried to use the terminal, or --capture lost output
   75        did not become the leader (with --try or --try-for)
   76        leadership was lost, and the command was stopped
   124       the command exceeded --timeout, and was stopped

@@ -382,7 +382,8 @@ impl Client {
     /// # Errors
     ///
     /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the final task is unique. It is safe to try
-    /// again. If the failed call may have opened the batch, it makes one more call to cancel it.
+    /// again. If Redis may have opened the batch despite the error, this method tries once to cancel it before it
+    /// returns, which can take another timeout.
     ///
     /// # Examples
     ///
