@@ -47,6 +47,8 @@ impl Endpoint {
                 None => groups.push((node, vec![position])),
             }
         }
+        // A node becomes unknown when it fails, so those requests come last.
+        groups.sort_by_key(|(node, _)| node.is_none());
         groups.into_iter().map(|(_, positions)| positions).collect()
     }
 }

@@ -117,7 +117,8 @@ impl Fetcher<'_> {
 
         let can_share_read = |&&index: &&usize| {
             let intake = &queues[index].intake;
-            let is_read_alone = self.reader.has_failed(index) || intake.fetch_sizes().has_large_entries();
+            let has_large_backlog = !intake.is_empty() && intake.fetch_sizes().has_large_entries();
+            let is_read_alone = self.reader.has_failed(index) || has_large_backlog;
             !intake.is_settler_busy() && !intake.has_returned() && !is_read_alone
         };
         order.iter().take_while(can_share_read).count().max(1)

@@ -161,7 +161,8 @@ fn hold_back_fetched_tasks(server: &Server, proxy: SocketAddr) {
     let mut hold_back = redis::cmd("EVAL");
     hold_back.arg(script).arg(1 + keys.len()).arg("shop:queue").arg(keys);
     hold_back.arg(&["1", "shop", "1", "", ""]).arg(requests);
-    let (held, ..): (Vec<u32>, redis::Value, redis::Value) = hold_back.query(&mut connection).expect("it succeeds");
+    let (held, ..): (Vec<u32>, redis::Value, redis::Value) =
+        hold_back.query(&mut connection).expect("it succeeds");
     assert_eq!(held, [0, 1]);
 }
 
