@@ -10,13 +10,13 @@ local MIN_SPEEDUP = 10
 
 -- The average, or the round that is closest to it if all are slower, or all are much faster.
 local function recent_run_time(average, rounds)
-  if #rounds < ROUNDS then return average end
-
-  local fastest, slowest = math.huge, 0
+  local fastest, slowest, runs = math.huge, 0, 0
   for _, round in ipairs(rounds) do
+    runs = runs + round.runs
     fastest = math.min(fastest, round.micros / round.runs)
     slowest = math.max(slowest, round.micros / round.runs)
   end
+  if #rounds < ROUNDS or runs <= ROUNDS then return average end
   if fastest > average then return fastest end
   if slowest * MIN_SPEEDUP < average then return slowest end
   return average
