@@ -430,8 +430,8 @@ fn is_refusal(error: &CallError) -> bool {
 
 fn unconfirmed(server: &Address) -> String {
     format!(
-        "most Sentinels do not answer, so {server} may be an old primary; if they last named another server, running \
-         processes can refuse this one for {VOTE_LASTS:?} after that answer, or until they are restarted"
+        "most Sentinels do not answer, so {server} may be an old primary; running processes that have heard of another \
+         can refuse this one for up to {VOTE_LASTS:?}, or until they are restarted"
     )
 }
 

@@ -75,7 +75,10 @@ pub struct Stats {
     /// How long a task takes on average, by the leader's last measurement and all reports since. Zero if nothing is
     /// known. In a group with several queues, it is a moving average of this queue's runs, if it had any lately.
     pub average: Duration,
-    /// How long a task that is dispatched now will wait for a worker. It is the largest of these figures:
+    /// How long a task that is dispatched now will wait for a worker. That is roughly `length` times `average`, divided by
+    /// the workers, and never less than the age of the oldest waiting task.
+    ///
+    /// In detail, it is the largest of these figures:
     ///
     /// - `average` times `length`, divided by the workers that may run the queue's tasks, given its
     ///   [`max_workers`](crate::runner::Queue::max_workers). Tasks without a handler do not count. While a worker is free and
@@ -90,15 +93,15 @@ pub struct Stats {
     /// - How long all its workers have been busy without starting a task from any queue. Instances report this every
     ///   2 to 4 s, or every 10 s on a cluster.
     ///
-    /// So it keeps growing when workers hang, are absent, or are busy with a more urgent queue. It is too high while an old
-    /// backlog drains. If an instance is killed, the runs of its last second are missing from the average.
+    /// So it keeps growing when workers hang, are absent, or are busy with a more urgent queue. It is too high in the second
+    /// half of a burst, when the last tasks are older than their remaining wait. If an instance is killed, the runs of its last second are missing from the average.
     ///
     /// In a group with several queues, it follows a change of pace sooner than `average` does. If the last three rounds of
     /// runs were all slower than `average`, or all ten times faster, the closest of them takes its place. A *round* is the runs
     /// that went side by side, or ended within about 3 s. If each had only one run, a fourth round must agree.
     ///
     /// With one queue, `average` covers only the latest runs. So a few unusual ones mislead the prediction until tasks of
-    /// the backlog have ended.
+    /// the backlog have ended. They also do in a queue that has had no others.
     ///
     /// The workers of Go instances are estimated from the tasks that they hold, if tasks take at least 100 ms. If instances
     /// give a queue different weights or caps, those of the last instance to report count.
