@@ -123,6 +123,7 @@ impl ShellLink {
     taskrunner_status= taskrunner_watch=
     taskrunner_report() {{ return "$2"; }}
     if [ "$PPID" = "{keeper}" ] && [ -w {notes} ]; then
+        (exit 1) | (exit 0) || command -p echo pipefail >>{status}
         command -p echo "pid $!" >>{status}
         taskrunner_report() {{
             taskrunner_status=$2
@@ -167,6 +168,13 @@ impl ShellLink {
     pub(crate) fn has_command_ended(&mut self) -> bool {
         // After the report, its id may belong to another process.
         self.status.observation().is_some() || self.status.pid().is_some_and(descendants::has_ended)
+    }
+
+    /// Whether a stop can no longer change the command's status. Under `pipefail`, any child of the shell may be a part of it.
+    pub(crate) fn is_status_settled(&mut self, shell: Pid) -> bool {
+        // The shell reports before it starts its trap's processes, so the report is read after the look at them.
+        let is_open = self.status.has_pipefail() && descendants::has_running_child(shell);
+        if is_open { self.status.observation().is_some() } else { self.has_command_ended() }
     }
 
     /// Whether a stop signal has reached the keeper or the shell.

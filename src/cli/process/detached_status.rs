@@ -12,6 +12,7 @@ use rustix::process::Pid;
 use super::keeper::verdict::{Observation, exit_code};
 
 /// The keeper's end of that pipe. It has the line `pid N`, and later `waited STATUS` or `signalled STATUS`.
+/// The line `pipefail` comes first if that option is set.
 pub(super) struct DetachedStatus {
     pipe: PipeReader,
     received: String,
@@ -30,6 +31,11 @@ impl DetachedStatus {
     /// The command, or the last one of its pipeline. `None` if the shell cannot reach the pipe.
     pub(super) fn pid(&mut self) -> Option<Pid> {
         Pid::from_raw(self.value("pid ")?.parse().ok()?)
+    }
+
+    /// Whether every command of a pipeline can fail it, and not only the last one.
+    pub(super) fn has_pipefail(&mut self) -> bool {
+        self.value("pipefail").is_some()
     }
 
     /// The command's status, once the shell has written it.

@@ -377,7 +377,8 @@ impl Keeper<'_> {
     ///
     /// If only a waiting shell is left, there is nothing to stop. It gets no signal, and the grace period bounds its trap.
     fn stop(&mut self, cause: Cause, signal: Signal) {
-        let has_detached_ended = self.is_shell_ending();
+        let has_detached_ended = self.verdict.is_shell_waiting()
+            && self.shell.as_mut().is_some_and(|shell| shell.is_status_settled(self.command));
         let is_shell_alone = has_detached_ended && descendants::running_but(self.waiting_shell()).is_empty();
         self.note_detached_status();
         if self.shell.as_ref().is_some_and(ShellLink::is_signalled) {

@@ -379,3 +379,26 @@ fn a_failure_after_the_scripts_own_signal_is_notified_while_another_process_goes
         assert_eq!(run.job.fleet.wait_for_lines("notified", 1), [format!("failed: {SEVEN}")]);
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn under_pipefail_our_stop_does_not_fail_a_pipeline_whose_last_command_has_ended() {
+    let first = "sh -c 'trap \"exit 1\" TERM; echo > ready; while :; do sleep 0.05; done'";
+    let script = format!("echo $$ > last; {WAIT_FOR_GO}");
+    let run = WaitingRun::launch("1h", "bash", &format!("set -o pipefail; {first} |"), &script);
+    run.go();
+    run.job.fleet.wait_for_lines("ready", 1);
+    let last = format!("/proc/{}", run.job.fleet.wait_for_lines("last", 1)[0]);
+    wait_until(|| fs::metadata(&last).is_err());
+    run.request_next_run();
+    run.assert_succeeded();
+}
+
+#[test]
+#[ignore = "slow"]
+fn under_pipefail_the_failure_of_a_pipelines_first_command_counts() {
+    // The script reads until the first command has ended.
+    let run = WaitingRun::launch("1h", "bash", "set -o pipefail; (exit 7) |", &format!("cat; {WAIT_FOR_GO}"));
+    run.go();
+    run.assert_failed(SEVEN);
+}
