@@ -118,9 +118,11 @@ impl Verdict {
     /// Returns the detached command's failure, or the reason why it does not count, once.
     ///
     /// It waits for the `EXIT` trap, so that the notification has all of the output. A stop ends that wait, since the
-    /// keeper may be killed together with the trap.
+    /// keeper may be killed together with the trap. A failure after a signal does not wait, or the supervisor would take a
+    /// later stop for its cause.
     pub(super) fn take_failure(&mut self) -> Option<Message> {
-        if self.has_sent_failure || self.is_shell_waiting && self.stop.is_none() {
+        let is_urgent = self.stop.is_some() || matches!(self.detached, DetachedResult::FailedAfterSignal(_));
+        if self.has_sent_failure || self.is_shell_waiting && !is_urgent {
             return None;
         }
         let message = match self.detached {

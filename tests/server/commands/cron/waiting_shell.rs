@@ -402,3 +402,19 @@ fn under_pipefail_the_failure_of_a_pipelines_first_command_counts() {
     run.go();
     run.assert_failed(SEVEN);
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_failure_after_the_scripts_own_signal_outlasts_the_machines_stop_during_the_trap() {
+    side_by_side(SHELLS, |shell| {
+        let script = format!("trap 'trap \"\" TERM; kill 0' EXIT; {WAIT_FOR_GO}; exit 7");
+        let mut run = WaitingRun::start(shell, "trap 'sleep 600' EXIT", &script);
+        run.go();
+        assert_eq!(run.job.fleet.wait_for_lines("notified", 1), [format!("failed: {SEVEN}")]);
+        run.machine.signal(Signal::TERM);
+        run.machine.prints("letting the run finish");
+        run.machine.signal(Signal::TERM);
+        run.machine.wait();
+        run.job.wait_for_runs(&[Failed]);
+    });
+}
