@@ -238,11 +238,11 @@ impl ShellLink {
 
     fn release(&mut self, shell: Pid, wants_status: bool) {
         self.watch.end();
-        // `wait` waits for a whole pipeline, so any child that is left could keep the trap from running.
+        // `wait` waits for a whole pipeline, so any child that is left could keep an `EXIT` trap from running.
         if let Some(mut hold) = self.hold.take()
             && wants_status
             && self.has_command_ended()
-            && !descendants::has_running_child(shell)
+            && !(self.exit_trap.is_set() && descendants::has_running_child(shell))
         {
             // The pipe is empty and this process holds its other end, so the write neither blocks nor fails.
             hold.write_all(COMMAND_HAS_ENDED).ok();

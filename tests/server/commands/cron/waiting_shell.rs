@@ -405,6 +405,19 @@ fn under_pipefail_the_failure_of_a_pipelines_first_command_counts() {
 
 #[test]
 #[ignore = "slow"]
+fn a_failure_after_the_scripts_own_signal_counts_although_another_child_survives() {
+    side_by_side(SHELLS, |shell| {
+        let helper = "sh -c 'trap \"\" TERM; echo > ready; exec sleep 600' &";
+        let script = format!("trap 'trap \"\" TERM; kill 0' EXIT; {WAIT_FOR_GO}; exit 7");
+        let run = WaitingRun::launch("1h", shell, helper, &script);
+        run.wait_until_known_to_ignore_sigterm();
+        run.go();
+        assert_eq!(run.job.fleet.wait_for_lines("notified", 1), [format!("failed: {SEVEN}")]);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_failure_after_the_scripts_own_signal_outlasts_the_machines_stop_during_the_trap() {
     side_by_side(SHELLS, |shell| {
         let script = format!("trap 'trap \"\" TERM; kill 0' EXIT; {WAIT_FOR_GO}; exit 7");
