@@ -92,7 +92,7 @@ impl Supervisor<'_> {
 
         relay.observed.note_final_kill(self.invocation);
         let ending = relay.observed.ending(self.invocation, self.signals, term)?;
-        relay.observed.warn_of_detached_status(self.invocation, self.signals);
+        relay.observed.warn_of_detached_status(ending, self.invocation, self.signals);
         let (ending, output) = match capture {
             Some(capture) => self.finish_output(capture, &mut relay, ending),
             None => (ending, Captured::default()),

@@ -131,10 +131,15 @@ impl Observed {
     }
 
     /// Logs a status that does not count as a failure. A stop explains a death by its signal, but not every other status.
-    pub(super) fn warn_of_detached_status(&self, invocation: &Invocation, signals: &Signals) {
+    pub(super) fn warn_of_detached_status(
+        &self,
+        ending: RunEnding,
+        invocation: &Invocation,
+        signals: &Signals,
+    ) {
         let warning = match self.detached_failure {
             Some(status) if status.code() == Some(CHILD_TERMINATED) => None,
-            Some(status) => self.own_detached_failure(signals).is_none().then(|| {
+            Some(status) => (ending != RunEnding::DetachedFailed(status)).then(|| {
                 format!(
                     "the command before the final & ended with {} after a signal, but the run does not count as \
                      failed, since taskrunner is stopping too",
