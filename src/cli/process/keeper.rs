@@ -84,6 +84,7 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         stage: Stage::Running,
         signalled: Vec::new(),
         terminated: Vec::new(),
+        was_shell_alone: false,
     };
     keeper.run()?;
     Ok(keeper.verdict.report())
@@ -106,6 +107,8 @@ struct Keeper<'a> {
     signalled: Vec<(Pid, Signal)>,
     /// The processes that got SIGTERM individually.
     terminated: Vec<Pid>,
+    /// Whether the latest stop found only the waiting shell. Whatever runs below it then belongs to its trap.
+    was_shell_alone: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -253,7 +256,9 @@ impl Keeper<'_> {
         if now < last_quarter {
             return StageOutcome::SleepUntil(last_quarter);
         }
-        self.terminate_the_rest();
+        if !(self.was_shell_alone && self.verdict.is_shell_waiting()) {
+            self.terminate_the_rest();
+        }
         StageOutcome::SleepUntil(kill_at)
     }
 
@@ -401,9 +406,8 @@ impl Keeper<'_> {
             }
         }
 
+        self.was_shell_alone = is_shell_alone;
         if is_shell_alone {
-            // This keeps `terminate_the_rest` away from the trap.
-            self.signalled.push((getpgrp(), Signal::TERM));
             // It may be suspended.
             kill_process(self.command, Signal::CONT).ok();
             return;

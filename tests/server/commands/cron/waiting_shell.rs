@@ -318,7 +318,8 @@ fn a_status_that_the_shell_discards_during_its_trap_is_logged_as_unknown() {
 fn a_trap_that_a_stop_finds_alone_has_the_whole_grace_period() {
     side_by_side(SHELLS, |shell| {
         // Other processes get SIGTERM after three quarters of it.
-        let setup = "mkdir lock; trap 'kill -STOP $$; sleep 9.5 && rmdir lock' EXIT";
+        // `timeout` has a process group of its own.
+        let setup = "mkdir lock; trap 'kill -STOP $$; timeout 60 sleep 9.5 && rmdir lock' EXIT";
         let run = WaitingRun::launch("12s", shell, &format!("{setup};"), WAIT_FOR_GO);
         run.go();
         wait_until(|| run.shell_field("State").starts_with('T'));
