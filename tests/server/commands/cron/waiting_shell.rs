@@ -156,9 +156,9 @@ fn a_stop_after_the_command_has_ended_changes_neither_its_result_nor_the_trap() 
             run.end_script_behind_paused_shell();
             run.request_next_run();
             if code == 0 {
-                run.assert_succeeded()
+                run.assert_succeeded();
             } else {
-                run.assert_failed(SEVEN)
+                run.assert_failed(SEVEN);
             }
             assert!(!run.is_locked(), "{shell}: {daemon}");
         });
