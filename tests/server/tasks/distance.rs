@@ -299,6 +299,7 @@ fn queue_name(number: u32) -> String {
 }
 
 /// Describes the count if each try exceeds `most`.
+#[allow(clippy::print_stdout, reason = "the counts show how far a row is from its bound")]
 fn excess(name: &str, most: u64, count: impl Fn() -> u64) -> Option<String> {
     let mut counts = Vec::new();
     let is_met = (0..TRIES).any(|_| {
