@@ -1,7 +1,8 @@
 //! Compares taskrunner's queue with ChasquiMQ and BullMQ for Rust.
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` prints the comparison tables of
-//! benches/README.md. The goals are in `goals.rs`, `work.rs`, `short.rs` and `rate_limit.rs`. `-- --quick` runs one
+//! benches/README.md and src/guide/performance.md.
+//! The goals are in `goals.rs`, `work.rs`, `short.rs` and `rate_limit.rs`. `-- --quick` runs one
 //! tiny round. `REDIS_SERVER` must name Redis 8.6 or later, which ChasquiMQ needs.
 //!
 //! To measure only some rows, give the beginning of their names: `-- 'tasks of 2 ms, 100'`. An unknown name lists them all.
