@@ -12,11 +12,16 @@ macro_rules! pages {
 }
 
 pages! {
-    blocking callbacks command_line command_reference crontab dashboard design dispatching early_builds election
+    blocking callbacks command_line command_reference crontab dashboard design dispatching election
     election_reference every failover fenced_writes from_go glossary guarantees inspecting keys library
     lifecycle monitoring options performance periodic problems production rate_limits redis replacing_your_lock
-    schedule_reference schedulers shards strict tasks testing unique upgrading workers workflows
+    schedule_reference schedulers sentinel_reference shards strict tasks testing unique upgrading workers
+    workflows
 }
+
+/// Only the repository has this page, as `src/guide/early_builds.md`. Few users need it.
+#[doc(hidden)]
+pub mod early_builds {}
 
 // Released paths whose pages are sections of others.
 

@@ -48,7 +48,7 @@ impl Builder {
     /// A successful run is repeated only if its result does not reach the store before another instance leads: its process
     /// dies, is cut off, or outlasts the [`grace_period`](Self::grace_period), or the store loses data. While the group's record cannot be
     /// read, the job waits, and [`on_error`](Self::on_error) gets the cause. A leader that
-    /// [cannot connect](crate::guide::every#when-the-leader-cannot-connect) for that makes way for another.
+    /// [cannot connect](crate::guide::election_reference#when-the-leader-cannot-connect) for that makes way for another.
     ///
     /// The runs appear in the group's [`history`](crate::election::history). The leader has one more connection for that,
     /// which is idle between runs.

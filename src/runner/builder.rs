@@ -292,17 +292,14 @@ impl Builder {
 
     /// Lets the leader size each instance's pool within `workers`, so that tasks start within `target_wait`.
     ///
-    /// The group needs its busy workers, and enough more to start the waiting tasks within half the target. It runs the
-    /// highest need of the last twelve decisions, so by default it grows within 5 s and shrinks after a minute. No task is
-    /// interrupted. For a target below 10 s, set [`decide_every`](Self::decide_every) to half of it.
+    /// By default, the pool grows within 5 s and shrinks after a minute. No task is interrupted. For a target
+    /// below 10 s, set [`decide_every`](Self::decide_every) to half of it.
     ///
-    /// The pool grows only if the present one would take half the target or more, or to keep a worker free beside capped queues.
-    /// A backlog can take it to its maximum, so
-    /// choose one that your database and other services can bear.
+    /// A backlog can take the pool to its maximum, so choose one that your database and other services can bear.
     ///
     /// Set it on every instance, since any of them can lead. Until a leader decides, an instance runs
-    /// [`workers`](Self::workers), or the nearest number in the range. The [guide](crate::guide::workers#scaling-with-the-load)
-    /// has the details.
+    /// [`workers`](Self::workers), or the nearest number in the range. The
+    /// [guide](crate::guide::workers#scaling-with-the-load) has a complete program.
     ///
     /// [`start`](Self::start) refuses a range that is empty or not within 1 to 10,000, a target of zero, and a
     /// [`capacity`](Self::capacity) policy beside it.
@@ -317,6 +314,34 @@ impl Builder {
     ///
     /// let builder = TaskRunner::builder("redis://127.0.0.1/", "shop").autoscale(2..=32, Duration::from_secs(10));
     /// ```
+    ///
+    /// # How the leader decides
+    ///
+    /// The group *needs* its busy workers, and enough more to start the waiting tasks within half the target.
+    /// It runs the highest need of the last twelve decisions.
+    ///
+    /// The pool grows only if the present one is too slow. To judge that, the leader adds up three times: how
+    /// long the oldest task has waited, how long the pool would take to start the rest, and the time until the
+    /// next decision. The pool grows if that sum reaches half the target. So a longer target gives a smaller
+    /// and steadier pool.
+    ///
+    /// The rule assumes that more workers get more done, even if your tasks wait for a CPU or an overloaded
+    /// database. Its finer points are:
+    ///
+    /// - While a task has waited longer than the target, each decision doubles the pool, as far as the range,
+    ///   the queue's cap and the tasks allow.
+    /// - A task counts as waiting only if a further worker could start it. So a paused, capped or unserved
+    ///   queue does not inflate the pool, and a limited task gets the workers that its limit can use.
+    /// - Queues with [`max_workers`](super::Queue::max_workers) may occupy the whole pool. It then gets one
+    ///   more worker for the other queues, whatever the target. So that rule never asks for more than the sum
+    ///   of those caps, plus one.
+    /// - A worker counts as busy until its task is acknowledged, so thousands of very short tasks a second get
+    ///   more workers than they need.
+    /// - All instances get the same number, from the leader's range. Each keeps it within its own range, and
+    ///   any [`max_workers`](Self::max_workers). A stopping instance counts as having no workers.
+    /// - A new leader continues from the last decision.
+    /// - While the leader cannot read a queue, the pool does not shrink below its earlier size, for up to 120
+    ///   decisions.
     pub fn autoscale(mut self, workers: RangeInclusive<u32>, target_wait: Duration) -> Self {
         self.settings.autoscale = Some(Autoscale { workers, target_wait });
         self
@@ -329,6 +354,9 @@ impl Builder {
     /// Give either all instances of a group a policy, or none of them: a leader without a policy withdraws an earlier
     /// leader's decision, and each instance runs its own [number](Self::workers) of workers again. They also do so while a Go
     /// instance leads.
+    ///
+    /// An instance runs at least one worker. Avoid a policy that follows the queue's length: it shrinks the pool
+    /// as soon as that has caught up, and so keeps swinging.
     ///
     /// The policy runs on its own thread, and the last decision stands until it returns. A call that takes more than
     /// 5 s is reported to the log and [`on_error`](Self::on_error).
@@ -465,6 +493,8 @@ impl Builder {
     /// Calls are never dropped, and a crash can repeat one. Entries that no worker receives, because they are too large
     /// or are unreadable delayed tasks, are only reported to [`on_error`](Self::on_error).
     ///
+    /// [After an outage](#after-a-freeze-or-an-outage), it can get a task that runs again elsewhere.
+    ///
     /// Defaults to no callback.
     ///
     /// # Examples
@@ -497,9 +527,7 @@ impl Builder {
     /// its message cannot be read, or no instance has known it and read its payload for an hour.
     /// If the callback returns `Ok`, the task has ended.
     ///
-    /// A run that knows that another instance has taken its task over does not call it. A run that is in doubt does, for
-    /// example after Redis has restarted or failed over. So the callback can get a task that runs again elsewhere, or has
-    /// succeeded there.
+    /// It can get [a task that runs again elsewhere](#after-a-freeze-or-an-outage), or has succeeded there.
     ///
     /// After an error or a panic it is called again after the reclaim delay, up to
     /// [`failed_task_tries`](Self::failed_task_tries) times. Then the task becomes a dead letter, in the stream
@@ -523,6 +551,30 @@ impl Builder {
     ///     file.sync_all()
     /// });
     /// ```
+    ///
+    /// # After a freeze or an outage
+    ///
+    /// These rules also apply to [`on_dead_letter`](Self::on_dead_letter).
+    ///
+    /// The callback is not called once a heartbeat has found that the task is no longer this instance's. A
+    /// worker that was frozen or cut off for the reclaim delay asks Redis first. During an outage it waits for
+    /// the answer, until a stop [interrupts](Self::interrupt_after) the running tasks.
+    ///
+    /// - When that wait begins, the log and [`on_error`](Self::on_error) get an error of kind `Transient`,
+    ///   whose source is the task's failure.
+    /// - On a cluster, a new thread takes the waiting worker's place, so a dead node holds up only its own
+    ///   queues. The callback can then overlap a task of that thread.
+    ///
+    /// A worker that is in doubt does call it, although the task may run again elsewhere or have succeeded
+    /// there. No dead letter is stored then. That happens in these cases:
+    ///
+    /// - Redis refuses to answer, the runner stops first, or the worker freezes during the callback.
+    /// - Redis has restarted or failed over since the task began, and so may have lost it. A move of the queue
+    ///   to another node of a cluster looks the same. If your Redis user lacks `+info`, any new connection
+    ///   counts as a restart.
+    ///
+    /// If somebody deletes the queue's stream while the worker is away, its task can look taken over. The
+    /// failure then reaches only the log and `on_error`.
     pub fn on_failed_task<E>(
         mut self,
         callback: impl Fn(&FailedTask<'_>) -> Result<(), E> + Send + Sync + 'static,

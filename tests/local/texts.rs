@@ -3,9 +3,16 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The pages outside the guide.
-const OTHER_PAGES: [&str; 6] =
-    ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", "src/README.md", "tests/README.md", "benches/README.md"];
+/// The pages outside the rendered guide.
+const OTHER_PAGES: [&str; 7] = [
+    "README.md",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "src/README.md",
+    "tests/README.md",
+    "benches/README.md",
+    "src/guide/early_builds.md",
+];
 
 fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
@@ -15,12 +22,13 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).expect("a text")
 }
 
-/// The pages of the guide. `links.md` is not one: it holds the link targets for rustdoc.
+/// The pages of the guide. `links.md` is not one: it holds the link targets for rustdoc. Nor is `early_builds.md`.
 fn guide_pages() -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(in_repository("src/guide")).expect("it exists");
     entries
         .map(|entry| entry.expect("readable").path())
-        .filter(|path| path.extension().is_some_and(|it| it == "md") && !path.ends_with("links.md"))
+        .filter(|path| path.extension().is_some_and(|it| it == "md"))
+        .filter(|path| !path.ends_with("links.md") && !path.ends_with("early_builds.md"))
 }
 
 /// The name and target of each `[name]: target` line.
@@ -93,8 +101,8 @@ fn a_link_leads_to_the_same_section_in_rustdoc_and_in_the_repository() {
             let expected = match file.trim_start_matches("src/guide/") {
                 "../../README" => format!("crate{section}"),
                 "README" => format!("crate::guide{section}"),
-                // Rustdoc does not show it.
-                "CHANGELOG" => continue,
+                // Rustdoc does not show these.
+                "CHANGELOG" | "early_builds" => continue,
                 module => format!("crate::guide::{module}{section}"),
             };
             assert!(
@@ -111,13 +119,12 @@ fn each_page_is_in_the_crate_docs_and_in_the_index() {
     let modules = read(&in_repository("src/guide.rs"));
     let (_, pages) = modules.split_once("pages! {").expect("the list of pages");
     let (pages, _) = pages.split_once('}').expect("its end");
+    let index = read(&in_repository("src/guide/README.md"));
     for page in guide_pages().filter(|page| !page.ends_with("README.md")) {
         let file = page.file_name().expect("a file").display();
         let name = page.file_stem().expect("a file");
         assert!(pages.split_whitespace().any(|listed| name == listed), "{file} is not in src/guide.rs");
-        let index = if name == "early_builds" { "upgrading.md" } else { "README.md" };
-        let text = read(&page.with_file_name(index));
-        assert!(links(&text).contains(&&*file.to_string()), "{index} has no link to {file}");
+        assert!(links(&index).contains(&&*file.to_string()), "the index has no link to {file}");
     }
 }
 
@@ -128,8 +135,9 @@ fn only_the_pages_on_upgrading_name_a_release() {
     let releases: Vec<_> = rows.filter_map(|row| row.split_whitespace().next()).collect();
     assert!(releases.contains(&"0.1.1"), "{releases:?}");
 
-    let is_on_upgrading = |page: &Path| page.ends_with("upgrading.md") || page.ends_with("early_builds.md");
-    for page in guide_pages().filter(|page| !is_on_upgrading(page)).chain([in_repository("README.md")]) {
+    for page in
+        guide_pages().filter(|page| !page.ends_with("upgrading.md")).chain([in_repository("README.md")])
+    {
         let text = read(&page);
         for name in releases.iter().copied().chain([env!("CARGO_PKG_VERSION"), "early_builds.md"]) {
             assert!(!text.contains(name), "{}: move the remark on {name} to upgrading.md", page.display());

@@ -613,10 +613,9 @@ impl Builder {
     /// `wait` after its last failed call. An instance that saw no failure does not wait, nor does a group without
     /// priorities.
     ///
-    /// Priorities are ignored after a series of short terms, unless a deploy explains it: the terms do not outnumber the
-    /// instances, or the last leader has a higher priority than those before it. If you use the build's time as the
-    /// priority, a rollback prefers the outgoing build while that runs. Step-downs cost less: after five short terms, a lower
-    /// priority gets one term, and then at most one in twenty.
+    /// Priorities are [ignored](crate::guide::election_reference#when-priorities-do-not-apply) after a series of
+    /// short or failed terms. If you use the build's time as the priority, a rollback prefers the outgoing build
+    /// while that runs.
     ///
     /// Defaults to 0.
     pub fn priority(mut self, priority: i64) -> Self {

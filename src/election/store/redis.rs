@@ -235,7 +235,7 @@ impl RedisStore {
     /// Leases on the primary that the Sentinels with these URLs watch under the name `primary`. It does no I/O.
     ///
     /// The store asks all Sentinels at once before it connects. It uses the server that
-    /// [ranks best](crate::guide::failover#when-sentinels-disagree), if that server says that it is a primary.
+    /// [ranks best](crate::guide::sentinel_reference#which-server-is-used), if that server says that it is a primary.
     ///
     /// A Sentinel that hangs causes one delay. After that it is skipped for ten seconds, if more than half of all
     /// Sentinels answer.

@@ -79,8 +79,7 @@ impl Client {
     /// Lists at most `limit` of the dead letters that the filter selects, the newest at the beginning. These are the tasks
     /// that were given up and that no [callback](crate::runner::Builder::on_failed_task) took care of.
     ///
-    /// By [default](crate::runner::Builder::dead_letter_retention), the leader deletes dead letters after 30 days, and the oldest
-    /// ones if there are more than 100,000.
+    /// The leader [deletes old ones](crate::runner::Builder::dead_letter_retention).
     ///
     /// Many or large ones take several calls, each within the [call limit](super::ClientBuilder::call_limit).
     ///

@@ -19,15 +19,7 @@
 //! *growing* if those need more memory than its entry frees, so that a server that is out of memory refuses them. To *charge*
 //! a start is to count it against a rate limit. A *flush* is a stop's request for a reply once everything is settled.
 //!
-//! A task is growing if it has:
-//!
-//! - several follow-ups;
-//! - both a follow-up and a result;
-//! - a follow-up or a result that is larger than the task's own message;
-//! - any follow-up, if its queue has `delete_on_ack(false)`.
-//!
-//! An instance stops fetching from a queue once it holds 1,000 such tasks from it, or 16 MiB of them. This can begin when
-//! Redis is just below `maxmemory`.
+//! "Workflows on a full Redis" in src/guide/options.md says which tasks are growing, and when fetching stops.
 
 mod acknowledge;
 mod charge;
