@@ -69,11 +69,12 @@ impl fmt::Display for Finding {
 
 /// # Checking the server
 impl RedisStore {
-    /// Looks for what endangers the lease of a group on its server: eviction, a restart, a failover, and rights that this
-    /// user lacks. Blocks for at most 2 s.
+    /// Looks for what endangers the lease of a group on its server: eviction, a restart, a failover, and
+    /// permissions that this user lacks. Blocks for at most 2 s.
     ///
-    /// It takes no part in the election. The rights are tried on keys of their own, which are deleted at once. The user
-    /// needs the rights of an election, and `+info`. What it may not see is a finding, too.
+    /// It takes no part in the election. It tries the permissions on temporary keys, and deletes them at
+    /// once. The user needs an election's permissions, and `+info`. If it cannot read the server's settings,
+    /// that is a finding too.
     ///
     /// # Errors
     ///

@@ -52,15 +52,15 @@ struct ErrorData {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The server could not be reached, or cannot serve just now, and nothing was done. Try again.
+    /// Redis is unreachable or temporarily unavailable, and the call had no effect. Try again.
     Transient,
     /// No reply came in time, so the command may have been carried out or may still be; or too few replicas
     /// [confirmed](super::ClientBuilder::wait_for_replicas) a task. Trying again may do it twice.
     ///
     /// A change of a stored schedule that fails halfway has this kind too. It is safe to repeat.
     Unknown,
-    /// An option, the URL, a password, a missing right, a key's type or the server's size limit. It stays until somebody
-    /// changes it.
+    /// An option, the URL, a password or a key's type is wrong, a permission is missing, or the call exceeds
+    /// the server's size limit. Retrying does not help until somebody fixes that.
     Permanent,
     /// A unique task was not dispatched, because one with its key has not ended.
     Duplicate,
@@ -68,18 +68,19 @@ pub enum ErrorKind {
     UnknownTask,
     /// The payload could not be written as JSON, could not be read as the type that the task takes, or is too long.
     Payload,
-    /// A task returned an error. It is tried again, or goes to the callback for failed tasks.
+    /// A task returned an error. It is retried, or has failed permanently.
     Failed,
     /// A task or a callback panicked.
     Panicked,
-    /// A task left the queue without having succeeded: it became a dead letter, or somebody deleted its entry or the
-    /// consumer group. Or the leader has deleted old dead letters.
+    /// A task left the queue without having succeeded: it became a dead letter, or somebody deleted its entry
+    /// or the consumer group. The kind also reports that the leader has deleted old dead letters, or that a
+    /// batch has expired or does not exist.
     Lost,
-    /// Tasks, threads, or closures that the leader needs did not end within their time limit.
+    /// A task has timed out, or a task, a thread or a closure that the leader calls has not ended in time.
     Overrun,
-    /// The task that asks should end, because somebody has cancelled it, or another instance has taken it over.
+    /// The running task should end, because somebody has cancelled it or another instance has taken it over.
     Cancelled,
-    /// The task runner has been stopped.
+    /// The task runner is stopping, or has stopped.
     Stopped,
     /// The system refused a thread, a descriptor or random bytes, or a thread of the task runner panicked.
     System,

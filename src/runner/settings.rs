@@ -13,8 +13,8 @@ use crate::election::model::names::warn_if_odd;
 /// [`Task::queue`](super::Task::queue), and serve it with [`Builder::add_queue`](super::Builder::add_queue), which also takes a
 /// bare name. To set the options of the main queue, use [`Builder::queue`](super::Builder::queue).
 ///
-/// All instances that serve a queue need the same [`reclaim_delay`](Self::reclaim_delay) and
-/// [`delete_on_ack`](Self::delete_on_ack).
+/// All instances that serve a queue need the same [`reclaim_delay`](Self::reclaim_delay),
+/// [`delete_on_ack`](Self::delete_on_ack) and [`keep_finished`](Self::keep_finished).
 ///
 /// # Examples
 ///
@@ -23,7 +23,7 @@ use crate::election::model::names::warn_if_odd;
 /// use taskrunner::runner::{Context, Queue, Retention, Task, TaskResult, TaskRunner};
 ///
 /// let urgent = Queue::named("urgent")
-///     .weight(6) // Six tasks for each one of another queue, while both have some.
+///     .weight(6) // Six times the share of a queue with the default weight.
 ///     .reclaim_delay(Duration::from_secs(10)); // A crashed instance's tasks run again sooner.
 /// let videos = Queue::named("videos")
 ///     .max_workers(2) // The other workers stay free for other queues.
@@ -87,7 +87,8 @@ impl From<&str> for Queue {
 impl Queue {
     /// The group's queue with this name: the stream `GROUP:name`. The default queue is called `queue`.
     ///
-    /// A name with a colon is the whole key of a stream, so `prefix:name` is the name of `Queue::new(prefix, name)`.
+    /// A name with a colon is the whole key of a stream, so `Queue::named("a:b")` is the same as
+    /// `Queue::new("a", "b")`.
     ///
     /// # Examples
     ///
@@ -139,8 +140,9 @@ impl Queue {
 ///
 /// A weight decides whose task starts next. A cap keeps long tasks from occupying all workers.
 impl Queue {
-    /// This queue's share of the tasks that an instance starts while several of its queues have some. With weights of 6,
-    /// 3 and 1, the shares are 60, 30 and 10 %. See also [`Builder::strict_priority`](super::Builder::strict_priority).
+    /// This queue's share of the tasks that an instance starts while tasks wait in several of its queues.
+    /// With weights of 6, 3 and 1, the shares are 60, 30 and 10 %. See also
+    /// [`Builder::strict_priority`](super::Builder::strict_priority).
     ///
     /// An instance does not serve a queue whose weight is 0.
     ///
@@ -161,7 +163,7 @@ impl Queue {
     /// How many of an instance's workers may run this queue's tasks at once, so that slow tasks leave room for those of
     /// other queues. The instance fetches no more of them than that. At least 1.
     ///
-    /// Defaults to all of them.
+    /// Defaults to all of the workers.
     ///
     /// # Examples
     ///

@@ -20,7 +20,7 @@ use crate::base::{from_unix_ms, unix_ms};
 /// use taskrunner::runner::{Context, ErrorKind, Missed, Schedule, Task, TaskResult, TaskRunner};
 ///
 /// let nightly = Schedule::cron("0 3 * * *", "Europe/Berlin");
-/// // The task's second schedule needs a name. It makes up for nothing after an outage.
+/// // The task's second schedule needs a name. It skips the runs that an outage makes it miss.
 /// let often = Schedule::every(Duration::from_secs(30)).name("stock").missed(Missed::Skip);
 ///
 /// let report = Task::<String>::new("report");
@@ -49,8 +49,9 @@ pub struct Schedule {
 impl Schedule {
     /// At the times of a cron expression, in a time zone such as `Europe/Berlin` or `UTC`.
     ///
-    /// The expression has minute, hour, day of the month, month and day of the week, and can begin with seconds. `L`, `W`,
-    /// `#`, `@daily` and `@every 5m` work, too; the [guide](crate::guide::periodic) describes the dialect.
+    /// The expression has minute, hour, day of the month, month and day of the week, and can begin with
+    /// seconds and end with a year. `L`, `W`, `#`, `@daily` and `@every 5m` work, too; the
+    /// [guide](crate::guide::periodic) describes the dialect.
     ///
     /// When the clocks change, each fixed time of day runs once: the first time if it repeats, or right after the change
     /// if it is skipped. An expression with `*` or `/` in its time of day runs whenever the clock matches.
@@ -110,7 +111,8 @@ impl Schedule {
         self
     }
 
-    /// What happens with the times that the task has missed because its group had no leader.
+    /// What happens to occurrences that were [missed](crate::guide::periodic#missed-and-overlapping-runs),
+    /// usually because the group had no leader.
     ///
     /// Defaults to [`Missed::Once`].
     ///

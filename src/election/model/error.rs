@@ -63,7 +63,7 @@ pub type WorkResult = Result<(), Box<dyn StdError + Send + Sync>>;
 ///     match elector.wait_for_leadership(timeout) {
 ///         Ok(_leadership) => Ok("leading"),
 ///         Err(error) => match error.kind() {
-///             // Another instance leads, or Redis is failing. In that case, `source()` says why.
+///             // Another instance leads, or `source()` has an error from Redis.
 ///             ErrorKind::Timeout => Ok("standing by"),
 ///             ErrorKind::Stopped => Ok("shutting down"),
 ///             _ => Err(error),
@@ -98,15 +98,18 @@ pub struct Error {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
-    /// The store could not be reached, did not answer in time, or cannot serve just now. The elector tries again.
+    /// The store could not be reached, did not answer in time, or is temporarily unavailable. The elector
+    /// tries again.
     Transient,
     /// The server is a replica, or another node of the cluster has the group. The elector connects again.
     WrongNode,
-    /// An option, the URL, a password, a right or a key's type is wrong. The error stays until somebody changes it.
+    /// An option, the URL, a password or a key's type is wrong, or a permission is missing. Retrying does not
+    /// help until somebody fixes that.
     Permanent,
-    /// A thread, a callback, a release guard or the leader work had not finished when its time was over.
+    /// A thread, a callback, a release guard or the leader work has not finished in time.
     Overrun,
-    /// The caller's timeout is over.
+    /// A wait has timed out, or [`health`](crate::election::Elector::health) has found that the elector
+    /// hangs.
     Timeout,
     /// The elector has been stopped.
     Stopped,

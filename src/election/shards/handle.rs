@@ -23,9 +23,10 @@ const LONGEST_NAME: usize = 256;
 
 /// Many elections in one process: one for each named *shard*, such as a customer or a partition.
 ///
-/// Each shard has the guarantees and the fencing token of a single election, and the group spreads the shards evenly over its
-/// instances. They share one set of connections, so prefer this to an [`Elector`](crate::election::Elector) for each job.
-/// Use electors if you need priorities, `every` or channels, which shards lack.
+/// Each shard has the guarantees and the fencing token of a single election, and the group spreads the shards
+/// evenly over its instances. An instance's shards share their connections, so prefer this to an
+/// [`Elector`](crate::election::Elector) for each job. Use electors if you need priorities, `every` or
+/// channels, which shards lack.
 ///
 /// All methods may be called from any thread. Dropping it stops it. [The guide](crate::guide::shards) says more.
 ///
@@ -67,12 +68,20 @@ const LONGEST_NAME: usize = 256;
 ///
 /// # Timing of moves
 ///
-/// | Event | Result |
-/// |---|---|
-/// | A shard's job fails, hangs or calls `step_down()`, or its renewal fails under `Demote` | That shard moves. For one `wait`, the instance avoids it, and takes surplus only if failing shards have kept it well below its share for `wait` plus a ttl. |
-/// | Work fails on most of the shards that an instance took over from healthy ones | It takes no surplus for `wait` plus 2 ttls, doubling each time up to 128 ttls. From the second time, or the fourth if the work lasts a ttl, it counts as *failing*. Both end when it runs a new shard for one ttl, or no other instance has working shards. |
-/// | A shard is free | A healthy assignee takes it within a quarter of the ttl, usually within milliseconds. After one ttl (plus the longest ttl in strict mode), any instance that knows it and has room may take it. |
-/// | An instance contends for half a ttl without winning any lease | It takes no surplus until it wins one, or for 2 ttls, doubling each time up to 128 ttls. |
+/// An instance's *surplus* is the shards that it holds beyond its even share.
+///
+/// - **A shard is free.** The healthy instance to which it is assigned takes it within a quarter of the ttl,
+///   usually within milliseconds. After one ttl (plus the longest ttl in strict mode), any instance that
+///   knows it and has room may take it.
+/// - **A shard's job fails, hangs or calls `step_down()`**, or its renewal fails under `Demote`. That shard
+///   moves, and the instance avoids it for one `wait`. Meanwhile, the instance takes others' surplus only if
+///   failing shards have kept it well below its share for `wait` plus a ttl.
+/// - **Work fails on most of the shards that an instance took over from healthy ones.** It takes no surplus
+///   for `wait` plus 2 ttls, doubling each time up to 128 ttls. It counts as *failing* from the second time,
+///   or from the fourth if the work lasts a ttl. The pause and that state end when it runs a new shard for
+///   one ttl, or when no other instance has working shards.
+/// - **An instance contends for half a ttl without winning any lease.** It takes no surplus until it wins
+///   one, or for 2 ttls, doubling each time up to 128 ttls.
 #[must_use = "dropping an instance stops it, so it would never hold a shard; keep it in a variable"]
 pub struct Shards {
     pub(super) stopper: Stopper,
@@ -261,10 +270,10 @@ impl Shards {
 
     /// Who holds a shard, with its [metadata](ShardsBuilder::metadata). Does no I/O, so call it for each request.
     ///
-    /// It covers every shard of the group, also those that this instance does not know. The answer is this instance exactly
-    /// while it leads the shard, and only then has a token. Another holder is a hint from the last heartbeat: it follows a
-    /// move within milliseconds and a crash within one ttl, and it stays while the store is unreachable. After a stop there is
-    /// none.
+    /// It covers every shard of the group, also those that this instance does not know. The answer is this
+    /// instance exactly while it leads the shard, and only then has a token. Another holder is a hint from
+    /// this instance's last membership update: it follows a move within milliseconds and a crash within one
+    /// ttl, and it stays while the store is unreachable. After a stop there is none.
     ///
     /// # Examples
     ///
@@ -443,8 +452,8 @@ impl Shards {
 
     /// Metrics in the Prometheus text format, summed over all shards. Does no I/O.
     ///
-    /// `leader_election_failing_seconds` refers to the instance's heartbeats, and these gauges replace
-    /// `leader_election_master_status`:
+    /// `leader_election_failing_seconds` refers to the instance's membership updates, and these gauges
+    /// replace `leader_election_master_status`:
     ///
     /// | Gauge | Meaning |
     /// |---|---|

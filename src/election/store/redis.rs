@@ -96,7 +96,8 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 ///   used even with `tls-rustls-webpki-roots`.
 /// - A client from `build_with_tls`, or with `set_danger_accept_invalid_hostnames`, is an error. Use the URL and
 ///   `with_tls`.
-/// - For timeouts, DNS resolvers and credential providers, use `call_limit`, `with_resolver` and `with_credentials`.
+/// - For DNS resolvers and credential providers, use `with_resolver` and `with_credentials`.
+/// - An elector's timeouts follow from its ttl. A runner or a client has the option `call_limit`.
 /// - A `redis::Client` ignores `?db=3` in a `redis://` URL, so write the database as `/3`.
 /// - For Sentinel and Cluster, use a URL. A `Client` from that crate's Sentinel support would not follow a failover.
 ///
@@ -108,35 +109,25 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 ///
-/// # Rights
+/// # Permissions
 ///
-/// On a server with ACLs, the user needs only these rights (set a password, too):
-///
-/// ```text
-/// ACL SETUSER leases on ~taskrunner:leader:* ~{taskrunner:leader:* resetchannels &taskrunner:leader:*
-///     -@all +eval +get +set +del +pttl +pexpire +hset +hdel +hmget +time +publish +subscribe
-/// ```
-///
-/// and `+select` for a database other than 0, `+asking` in a cluster, `+info +wait` for
-/// [strict](crate::election::Strict). If a right is missing, each operation that needs it fails with an error of kind
-/// [`Permanent`](crate::election::ErrorKind::Permanent). Without `publish` and `subscribe` elections still work, but
-/// followers notice a release only when the lease would have expired.
-///
-/// With the [lease prefix](Self::with_lease_prefix) `app:`, the keys and channels are `~app:* &app:*` instead.
-///
-/// A user of a Sentinel needs only `-@all +sentinel|get-master-addr-by-name +sentinel|master`.
+/// The guide has the [minimal ACL permissions](crate::guide::redis#minimal-acl-permissions), and says what
+/// happens if one is missing.
 ///
 /// # How an elector handles failures
 ///
-/// | Event | Response |
-/// |---|---|
-/// | A renewal fails | Under `Demote`, it steps down, releases the lease once Redis answers, and rejoins after `wait`. Under `Retry`, it reports nothing if a retry succeeds in time. |
-/// | The lease is missing or has another holder | It steps down immediately. |
-/// | A follower cannot reach Redis | It reports an error and retries, backing off up to `wait`. |
-/// | A password, permission, database or key type is wrong | It reports a `Permanent` error and retries after `wait`. |
-/// | The server becomes a replica, or a cluster node fails | It [finds the new primary](crate::guide::failover). A replica is reported as `WrongNode` if there is none. |
-/// | The notification connection drops | It reconnects, and a leader verifies its lease. Meanwhile, a handover can take as long as the lease had left. |
-/// | `tr-driver` or `tr-io` panics | The term ends, blocked calls return `Crashed`, and all channels disconnect. Build a new elector. |
+/// - **A renewal fails.** Under `Demote`, it steps down, releases the lease once Redis answers, and rejoins
+///   after `wait`. Under `Retry`, it reports nothing if a retry succeeds in time.
+/// - **The lease is missing or has another holder.** It steps down immediately.
+/// - **A follower cannot reach Redis.** It reports an error and retries, backing off up to `wait`.
+/// - **A password, permission, database or key type is wrong.** It reports a `Permanent` error and retries
+///   after `wait`.
+/// - **The server becomes a replica, or a cluster node fails.** It [finds the new
+///   primary](crate::guide::failover). If there is none, a replica is reported as `WrongNode`.
+/// - **The notification connection drops.** It reconnects, and a leader verifies its lease. Meanwhile, a
+///   handover can take as long as the lease had left.
+/// - **Its own thread for decisions or for I/O panics.** The term ends, blocked calls return `Crashed`, and
+///   all channels disconnect. Build a new elector.
 #[derive(Clone, Debug)]
 pub struct RedisStore {
     endpoint: Endpoint,
@@ -243,7 +234,7 @@ impl RedisStore {
     /// User and password in the URLs are for the *Sentinels*, the database is for the servers. `rediss://` Sentinels
     /// mean TLS to the servers, too; `with_tls` turns it on for the servers alone.
     ///
-    /// If the Sentinels' logins differ, pass their URLs here, and the servers' login to
+    /// Each Sentinel can have its own login. Pass the servers' login to
     /// [`with_credentials`](Self::with_credentials).
     ///
     /// # Errors
@@ -384,9 +375,11 @@ impl RedisStore {
     /// as in [this example](crate::guide::redis#short-lived-tokens), and give the request a timeout. A call that hangs
     /// keeps its thread, and each term of `every` can add another.
     ///
-    /// It is never called twice at once for one elector, unless that has a job of `every`. A store's calls overlap only if
-    /// one has taken over 2 s. If you stop everything that uses the store during such a call, the store forgets
-    /// its last result.
+    /// It is never called twice at once for one elector, unless that has a job of `every`. A store's calls
+    /// overlap only if one has taken over 2 s. If you stop everything that uses the store during such a call,
+    /// the store forgets its last result.
+    ///
+    /// Defaults to the user and password in the URL.
     ///
     /// # Examples
     ///

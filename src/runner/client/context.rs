@@ -190,8 +190,8 @@ impl Context {
         &self.scope.client
     }
 
-    /// The number of this attempt, from 1. An attempt whose process died is counted here, although it uses up no
-    /// retry. A run that a stop interrupted is not, so attempt 1 can be a repeat.
+    /// The number of this attempt, from 1. An attempt whose process died is counted here, although it uses up
+    /// no retry. A run that a stop has interrupted is not counted, so attempt 1 can be a repeat.
     ///
     /// The first crash also counts for tasks that were fetched but not started, because recording a first start would
     /// cost every task a round trip.
@@ -204,8 +204,9 @@ impl Context {
         self.entry.entry().attempt()
     }
 
-    /// Whether the task has no [retry](crate::runner::Task::retries) left, so that an error gives it up. It can still run
-    /// again after a crash, a stop or a [postponement](crate::runner::Retry::postpone).
+    /// Whether the task has no [retry](crate::runner::Task::retries) left, so that an error makes it fail
+    /// permanently. It can still run again after a crash, a stop or a
+    /// [postponement](crate::runner::Retry::postpone).
     ///
     /// # Examples
     ///
@@ -228,8 +229,8 @@ impl Context {
         !self.has_retry
     }
 
-    /// When a [periodic task](crate::runner::Builder::periodic) was due, by the server's clock. If it makes up for
-    /// several times that were missed, this is the first of them.
+    /// When a [periodic task](crate::runner::Builder::periodic) was due, by the server's clock. If this run
+    /// makes up for several missed times, it is the earliest of them.
     ///
     /// `None` for other tasks, and for a periodic one that somebody has run by hand.
     ///
@@ -264,14 +265,14 @@ impl Context {
 /// Most tasks need only [`sleep`](Self::sleep). To wait in a `select!`, use [`cancelled`](Self::cancelled). Around a call
 /// that blocks, use [`interruptible`](Self::interruptible).
 impl Context {
-    /// Waits between two steps of the task. Returns earlier if the task [should end](Self::is_cancelled).
+    /// Waits between two steps of the task. Fails at once if the task [should end](Self::is_cancelled).
     ///
     /// To check without waiting, pass `Duration::ZERO`.
     ///
     /// # Errors
     ///
     /// - [`Cancelled`](ErrorKind::Cancelled) if the task was cancelled, or another instance has taken it over.
-    /// - [`Overrun`](ErrorKind::Overrun) if its timeout has ended.
+    /// - [`Overrun`](ErrorKind::Overrun) if the task has timed out.
     /// - [`Stopped`](ErrorKind::Stopped) if the task runner is being stopped.
     ///
     /// # Examples

@@ -111,8 +111,8 @@ impl Batch {
     /// # Errors
     ///
     /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the batch is sealed. After
-    /// [`Unknown`](ErrorKind::Unknown) nobody knows how many members it has, so it can only be dropped. After any other
-    /// error you can go on without this task.
+    /// [`Unknown`](ErrorKind::Unknown) the number of members is uncertain, so drop the batch and open
+    /// another. After any other error you can go on without this task.
     ///
     /// # Examples
     ///
@@ -332,7 +332,8 @@ impl<P> Dispatch<'_, Task<P>> {
     ///
     /// # Errors
     ///
-    /// Those of [`Client::batch`]; [`Permanent`](ErrorKind::Permanent) if a delay is set.
+    /// Those of [`Client::batch`]; [`Permanent`](ErrorKind::Permanent) if a delay, an idempotency key or an
+    /// expiry is set.
     pub fn batch<B>(&self, payload: &B) -> Result<Batch, Error>
     where
         P: Borrow<B>,
@@ -381,9 +382,9 @@ impl Client {
     ///
     /// # Errors
     ///
-    /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the final task is unique. It is safe to try
-    /// again. If Redis may have opened the batch despite the error, this method tries once to cancel it before it
-    /// returns, which can take another timeout.
+    /// Those of [`Task::dispatch`]; [`Permanent`](ErrorKind::Permanent) if the final task is unique or
+    /// coalescing. It is safe to try again. If Redis may have opened the batch despite the error, this method
+    /// tries once to cancel it before it returns, which can take another timeout.
     ///
     /// # Examples
     ///

@@ -15,8 +15,8 @@ const MAX_CHECKPOINT_BYTES: usize = 64 << 10;
 ///
 /// A checkpoint is for the task's next run, and progress is for people who watch it. Each of these calls is a round trip.
 impl Context {
-    /// Reports how far the task has got, for [`Inspector::task`](crate::runner::Inspector::task), `queue show` and the
-    /// dashboard. A `total` of 0 means unknown. Each call is a round trip to the server.
+    /// Reports how far the task has got, for [`Inspector::task`](crate::runner::Inspector::task),
+    /// `queue show` and the dashboard. A `total` of 0 means unknown.
     ///
     /// Beyond [`hung_after`](crate::runner::Builder::hung_after), only progress or a checkpoint that changes shows that
     /// the run is not [stuck](crate::guide::problems#long-tasks).
@@ -39,8 +39,8 @@ impl Context {
     ///
     /// # Errors
     ///
-    /// Those of [`report_progress`](Self::report_progress), and [`Payload`](ErrorKind::Payload) if the cursor cannot be
-    /// written as 64 KiB of JSON.
+    /// Those of [`report_progress`](Self::report_progress), and [`Payload`](ErrorKind::Payload) if the cursor
+    /// cannot be written as JSON, or takes more than 64 KiB.
     ///
     /// # Examples
     ///
@@ -54,12 +54,14 @@ impl Context {
         )?))
     }
 
-    /// Reads the cursor that this or an earlier run has [saved](Self::save_checkpoint) last.
+    /// Reads the cursor that this or an earlier run has [saved](Self::save_checkpoint) last. Returns `None`
+    /// if no run has saved one.
     ///
     /// # Errors
     ///
-    /// [`Payload`](ErrorKind::Payload) if it has another type. [`Transient`](ErrorKind::Transient),
-    /// [`Unknown`](ErrorKind::Unknown) and [`Permanent`](ErrorKind::Permanent) if the call fails.
+    /// [`Payload`](ErrorKind::Payload) if the cursor cannot be read as a `T`.
+    /// [`Transient`](ErrorKind::Transient), [`Unknown`](ErrorKind::Unknown) and
+    /// [`Permanent`](ErrorKind::Permanent) if the call fails.
     ///
     /// # Examples
     ///
