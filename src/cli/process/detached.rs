@@ -25,7 +25,7 @@ use super::command_watch::CommandWatch;
 use super::descendants;
 use super::detached_status::DetachedStatus;
 use super::exit_trap::{self, ExitTrap};
-use super::keeper::verdict::Observation;
+use super::keeper::verdict::{Observation, Verdict, hidden_codes};
 use crate::base::Instant;
 
 /// How long a waiting shell has for its `EXIT` trap, however short the grace period is.
@@ -37,8 +37,8 @@ const SIGNAL_SPREAD: Duration = Duration::from_millis(100);
 /// How long a command that ignores a signal from outside may take to end. It may have sent that signal itself, as it exits.
 /// A service manager's signal looks the same, and then the trap may be what ends the command, so this has to be short.
 const EXIT_AFTER_SIGNAL: Duration = Duration::from_secs(1);
-/// Tells a held shell that its command has ended. Each further signal makes it read another line.
-const COMMAND_HAS_ENDED: &[u8] = &[b'\n'; 64];
+/// How often a held shell is told that its command has ended. Each further signal makes it read another line.
+const GATE_LINES: usize = 64;
 /// How often to note which processes would handle a stop.
 const IDLE_CHECK: Duration = Duration::from_secs(1);
 /// How often to check whether they have ended. Only their own parents are notified of that.
@@ -100,6 +100,7 @@ impl ShellLink {
     /// - A shell that cannot reach the pipes, as on macOS, uses a temporary file and is not held.
     /// - bash [avoids `wait`](super::command_watch) while the command runs, unless the line has its own trap for a stop signal.
     /// - The handler waits again if the command has ended. If the shell has forgotten the status, the first `wait` counts.
+    /// - It then exits with a status that counts, so that the `EXIT` trap sees it and can accept it. Otherwise it exits with 0.
     /// - Once the status is reported, the handler does nothing, so that the `EXIT` trap goes on.
     /// - SIGURG is ignored by default, so it does no harm if a wrapper stands between the keeper and the shell.
     pub(crate) fn append_to(&self, line: &mut OsString) {
@@ -110,6 +111,7 @@ impl ShellLink {
         let gate = format!("/proc/{keeper}/fd/{}", self.gate.as_raw_fd());
         let status = format!("/proc/{keeper}/fd/{}", self.status.descriptor());
         let watch = format!("/proc/{keeper}/fd/{}", self.watch.descriptor());
+        let hidden = hidden_codes();
         // Matches such a trap in bash's list, but not the empty text of a signal that is ignored.
         let own_stop_trap = ["INT", "QUIT", "TERM"]
             .map(|name| format!(r#"*[!\']"' {name}"* | *[!\']"' SIG{name}"*"#))
@@ -143,6 +145,7 @@ impl ShellLink {
                     wait $! 2>/dev/null && taskrunner_wait=0 || taskrunner_wait=$?
                     case $taskrunner_wait in 127 | -1) taskrunner_wait=$taskrunner_first_wait; esac
                     taskrunner_report signalled "$taskrunner_wait" || :
+                    case $taskrunner_gate$taskrunner_wait in {hidden}) ;; *) exit "$taskrunner_wait"; esac
                 fi
                 exit 0
             fi' INT QUIT TERM
@@ -211,8 +214,8 @@ impl ShellLink {
 
     /// Releases the shell if that is due. A stop holds it until `latest` at most. Returns when to call this again.
     ///
-    /// With `wants_status`, the released shell still reports the status of a command that has ended.
-    pub(crate) fn advance(&mut self, shell: Pid, latest: Instant, wants_status: bool) -> Instant {
+    /// If the verdict wants it, the released shell still reports the status of a command that has ended.
+    pub(crate) fn advance(&mut self, shell: Pid, latest: Instant, verdict: &Verdict) -> Instant {
         if self.hold.is_none() {
             return Instant::NEVER;
         }
@@ -222,7 +225,7 @@ impl ShellLink {
         let now = Instant::now();
         let release_at = match self.release_by.map(|limit| limit.min(latest)) {
             Some(limit) if !self.awaited.is_disjoint(&descendants::running_but(Some(shell))) => limit,
-            Some(limit) if wants_status && !self.has_command_ended() => {
+            Some(limit) if verdict.wants_detached_status() && !self.has_command_ended() => {
                 limit.min(*self.signalled_at.get_or_insert(now) + EXIT_AFTER_SIGNAL)
             }
             Some(_) => now,
@@ -231,21 +234,23 @@ impl ShellLink {
             None => return now + IDLE_CHECK,
         };
         if now >= release_at {
-            self.release(shell, wants_status);
+            self.release(shell, verdict);
         }
         release_at.min(now + STOP_CHECK)
     }
 
-    fn release(&mut self, shell: Pid, wants_status: bool) {
+    fn release(&mut self, shell: Pid, verdict: &Verdict) {
         self.watch.end();
         // `wait` waits for a whole pipeline, so any child that is left could keep an `EXIT` trap from running.
         if let Some(mut hold) = self.hold.take()
-            && wants_status
+            && verdict.wants_detached_status()
             && self.has_command_ended()
             && !(self.exit_trap.is_set() && descendants::has_running_child(shell))
         {
+            // Any text keeps the shell from taking the status for a hidden one.
+            let line = if verdict.is_only_signal_ours() { "x\n" } else { "\n" };
             // The pipe is empty and this process holds its other end, so the write neither blocks nor fails.
-            hold.write_all(COMMAND_HAS_ENDED).ok();
+            hold.write_all(line.repeat(GATE_LINES).as_bytes()).ok();
         }
     }
 

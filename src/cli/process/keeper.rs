@@ -184,7 +184,7 @@ impl Keeper<'_> {
         let (Some(pid), Some(shell)) = (self.waiting_shell(), &mut self.shell) else { return Instant::NEVER };
         // If the lease runs out, the other processes and the trap share the little time that is left.
         let trap_time = SHORTEST_TRAP_TIME.max(self.options.warning / 2);
-        shell.advance(pid, self.deadline.saturating_sub(trap_time), self.verdict.wants_detached_status())
+        shell.advance(pid, self.deadline.saturating_sub(trap_time), &self.verdict)
     }
 
     /// The command, while it only waits for its [detached](super::detached) command, the one before a crontab line's final
@@ -307,10 +307,11 @@ impl Keeper<'_> {
         if pid == self.command && self.verdict.status().is_none() {
             self.command_ended(Observation::Exited(status));
         } else if Some(pid) == self.waiting_shell() {
+            // The result comes first, since the supervisor notifies a failure once the trap has ended.
+            self.note(Observation::Exited(status));
             if let Some(trap_status) = self.shell.as_mut().and_then(|shell| shell.exited(status)) {
                 self.supervisor.send(&Message::TrapEnded(trap_status));
             }
-            self.note(Observation::Exited(status));
         } else if let Some(orphaned) = self.shell.as_mut().and_then(|shell| shell.orphaned(pid, status)) {
             self.note(orphaned);
         }

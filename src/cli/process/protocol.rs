@@ -60,9 +60,9 @@ pub(crate) enum Message {
     DetachedFailed(ExitStatus),
     /// It has failed after a signal that the keeper did not send: its own `kill 0`, or a service manager's stop.
     DetachedFailedAfterSignal(ExitStatus),
-    /// It has died of such a signal, so nobody knows whether it has failed.
+    /// Such a signal may have caused its status, so nobody knows whether it has failed.
     DetachedHidden(ExitStatus),
-    /// A trap of the line has accepted its failure, or may have caused it.
+    /// A trap of the line has accepted its failure, or may have caused it. This withdraws an earlier failure.
     DetachedExcused(ExitStatus),
     /// The shell that waits for that command has an `EXIT` trap. `TrapEnded` follows, unless the keeper is killed.
     TrapSet,

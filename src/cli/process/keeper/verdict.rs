@@ -16,6 +16,10 @@ use crate::cli::process::signals::STOP_SIGNALS;
 
 /// A shell shows a death by a signal as this plus the signal's number.
 const SIGNAL_BASE: i32 = 128;
+/// ksh93 adds this instead.
+const KSH_SIGNAL_BASE: i32 = 256;
+/// The usual status of a script's handler for a stop signal, as in `trap 'exit 1' TERM`.
+const HANDLER_CODE: i32 = 1;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Observation {
@@ -38,13 +42,14 @@ pub(crate) enum Observation {
 }
 
 #[derive(Default)]
-pub(super) struct Verdict {
+pub(crate) struct Verdict {
     status: Option<ExitStatus>,
     is_shell_waiting: bool,
     stop: Option<Cause>,
     has_foreign_signal: bool,
     detached: DetachedResult,
-    has_sent_failure: bool,
+    /// What the supervisor was last told.
+    sent: DetachedResult,
 }
 
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -55,7 +60,8 @@ enum DetachedResult {
     Failed(ExitStatus),
     /// Only the supervisor knows whether that signal was part of its own stop.
     FailedAfterSignal(ExitStatus),
-    /// It has died of a signal that ended its shell too. After its own `kill 0`, a healthy script looks the same.
+    /// A signal to its shell has ended it too, directly or through a handler. After its own `kill 0`, a healthy script looks
+    /// the same.
     Hidden(ExitStatus),
     /// A trap of the line has accepted the failure, or may have caused it.
     Excused(ExitStatus),
@@ -78,9 +84,11 @@ impl Verdict {
             Observation::WaitedAfterSignal(status) | Observation::Orphaned(status) => {
                 let result = if is_killed(status) {
                     DetachedResult::Hidden
-                } else if self.stop.is_some() && !self.has_foreign_signal {
-                    // The only signal was ours, and the command had ended before it.
+                } else if self.is_only_signal_ours() {
+                    // The command had ended before that signal.
                     DetachedResult::Failed
+                } else if status.code() == Some(HANDLER_CODE) {
+                    DetachedResult::Hidden
                 } else {
                     DetachedResult::FailedAfterSignal
                 };
@@ -111,18 +119,23 @@ impl Verdict {
     }
 
     /// Whether the detached command's status is unknown, and would count.
-    pub(super) fn wants_detached_status(&self) -> bool {
+    pub(crate) fn wants_detached_status(&self) -> bool {
         self.detached == DetachedResult::Unknown
     }
 
-    /// Returns the detached command's failure, or the reason why it does not count, once.
+    /// Whether our stop has begun, and nobody else has signalled the run before that.
+    pub(crate) fn is_only_signal_ours(&self) -> bool {
+        self.stop.is_some() && !self.has_foreign_signal
+    }
+
+    /// Returns the detached command's failure, or the reason why it does not count, if that is news.
     ///
     /// It waits for the `EXIT` trap, so that the notification has all of the output. A stop ends that wait, since the
     /// keeper may be killed together with the trap. A failure after a signal does not wait, or the supervisor would take a
-    /// later stop for its cause.
+    /// later stop for its cause. The trap can still accept such an early failure, so the last message counts.
     pub(super) fn take_failure(&mut self) -> Option<Message> {
         let is_urgent = self.stop.is_some() || matches!(self.detached, DetachedResult::FailedAfterSignal(_));
-        if self.has_sent_failure || self.is_shell_waiting && !is_urgent {
+        if self.sent == self.detached || self.is_shell_waiting && !is_urgent {
             return None;
         }
         let message = match self.detached {
@@ -132,7 +145,7 @@ impl Verdict {
             DetachedResult::Excused(status) => Message::DetachedExcused(status),
             DetachedResult::Unknown | DetachedResult::Succeeded | DetachedResult::Stopped => return None,
         };
-        self.has_sent_failure = true;
+        self.sent = self.detached;
         Some(message)
     }
 
@@ -147,18 +160,28 @@ impl Verdict {
         }
     }
 
-    /// Without a stop, the shell has the last word: its trap may call `exit`, and without `/proc` it reports nothing else.
+    /// The shell has the last word: its trap may call `exit`, and without `/proc` it reports nothing else.
+    ///
+    /// It exits with the status of a failure that it has reported, so a 0 is the trap's choice.
     fn shell_exited(&mut self, status: ExitStatus) {
         self.is_shell_waiting = false;
-        if self.stop.is_some() {
-            return;
-        }
         self.detached = match (status.code(), self.detached) {
-            (Some(0), DetachedResult::Failed(failure)) => DetachedResult::Excused(failure),
-            (Some(0) | None, result) => result,
+            (Some(0), DetachedResult::Failed(failure) | DetachedResult::FailedAfterSignal(failure)) => {
+                DetachedResult::Excused(failure)
+            }
+            (Some(0) | None, result) | (_, result @ DetachedResult::FailedAfterSignal(_)) => result,
+            // Our stop may have made the trap fail.
+            (Some(_), result) if self.stop.is_some() => result,
             (Some(_), _) => DetachedResult::Failed(status),
         };
     }
+}
+
+/// A shell pattern for the statuses that do not count after somebody else's signal.
+pub(crate) fn hidden_codes() -> String {
+    let signals = STOP_SIGNALS.into_iter().chain([SIGHUP]);
+    let deaths = signals.flat_map(|signal| [SIGNAL_BASE + signal, KSH_SIGNAL_BASE + signal]);
+    Vec::from_iter(deaths.chain([HANDLER_CODE]).map(|code| code.to_string())).join(" | ")
 }
 
 fn is_stop_signal(status: ExitStatus) -> bool {

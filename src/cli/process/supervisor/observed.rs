@@ -68,11 +68,6 @@ impl Observed {
             Message::DetachedFailed(status) => {
                 self.detached_failure = Some(status);
                 self.is_failure_signalled = status.code() == Some(CHILD_TERMINATED);
-                if let Some(background) = &invocation.background
-                    && !self.is_failure_signalled
-                {
-                    background.detached_failure.get_or_init(|| ShellExit { status, at: Instant::now() });
-                }
             }
             Message::DetachedFailedAfterSignal(status) => {
                 self.detached_failure = Some(status);
@@ -81,12 +76,13 @@ impl Observed {
             }
             Message::DetachedHidden(status) => {
                 self.detached_warning = Some(format!(
-                    "a signal has hidden the status of the command before the final & ({}), so the run does not count \
-                     as failed; if the script calls \"kill 0\", write: trap 'trap \"\" TERM; kill 0' EXIT",
+                    "a signal may have caused the status of the command before the final & ({}), so the run does not \
+                     count as failed; if the script calls \"kill 0\", make it signal only its own children",
                     RunEnding::Exited(status)
                 ));
             }
             Message::DetachedExcused(status) => {
+                self.detached_failure = None;
                 self.detached_warning = Some(format!(
                     "the command before the final & ended with {}, but the run does not count as failed, since the \
                      line's trap exited with 0 or may have stopped the command; to fail the run, end the trap with \
@@ -108,6 +104,15 @@ impl Observed {
                 self.refusal = Some(reason);
             }
             Message::Report(report) => self.report = Some(report),
+        }
+
+        // A notification cannot be taken back, so it waits while a stop or the trap may still excuse the failure.
+        if let Some(background) = &invocation.background
+            && let Some(status) = self.detached_failure
+            && !self.is_failure_signalled
+            && !self.is_trap_pending
+        {
+            background.detached_failure.get_or_init(|| ShellExit { status, at: Instant::now() });
         }
     }
 

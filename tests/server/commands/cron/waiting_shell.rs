@@ -12,6 +12,10 @@ const SHELLS: [&str; 2] = ["dash", "bash"];
 /// The keeper looks for background processes every 3 s.
 const PAST_THE_CHECK: Duration = Duration::from_secs(4);
 const SEVEN: &str = "exit status 7 from the command before the final &";
+/// A script with this keeps its own status.
+const SIGNALLING_TRAP: &str = "trap 'trap \"\" TERM; kill 0' EXIT";
+const IN_DOUBT: &str = "a signal may have caused the status";
+const ACCEPTED: &str = "but the run does not count as failed, since the line's trap";
 /// Its shell pauses between two steps.
 const PAUSING_TRAP: &str = "mkdir lock; trap 'kill -STOP $$; sleep 0.1; rmdir lock' EXIT";
 
@@ -184,7 +188,7 @@ fn a_stop_during_the_trap_does_not_hide_a_failure_or_skip_the_later_steps() {
 #[ignore = "slow"]
 fn a_failure_counts_although_its_shell_is_paused_across_the_signal_and_the_exit() {
     side_by_side(SHELLS, |shell| {
-        let script = format!("trap 'trap \"\" TERM; kill 0' EXIT; {WAIT_FOR_GO}; exit 7");
+        let script = format!("{SIGNALLING_TRAP}; {WAIT_FOR_GO}; exit 7");
         // A machine that a script has started in the background ignores this signal.
         let run = WaitingRun::start(shell, "trap '' INT", &script);
         run.end_script_behind_paused_shell();
@@ -195,11 +199,7 @@ fn a_failure_counts_although_its_shell_is_paused_across_the_signal_and_the_exit(
 
 #[test]
 fn a_script_that_fails_and_signals_its_process_group_has_failed() {
-    let run = WaitingRun::start(
-        "sh",
-        "true",
-        &format!("trap 'trap \"\" TERM; kill 0' EXIT; {WAIT_FOR_GO}; exit 7"),
-    );
+    let run = WaitingRun::start("sh", "true", &format!("{SIGNALLING_TRAP}; {WAIT_FOR_GO}; exit 7"));
     run.go();
     run.assert_failed(SEVEN);
 }
@@ -209,7 +209,7 @@ fn a_script_that_fails_and_signals_its_process_group_has_failed() {
 fn the_command_keeps_its_own_result_whoever_signals_the_process_group() {
     // The start of the line, and of the script.
     let senders = [
-        ("trap 'sleep 0.1' EXIT", "trap 'trap \"\" TERM; kill 0' EXIT"),
+        ("trap 'sleep 0.1' EXIT", SIGNALLING_TRAP),
         ("true", "trap '' TERM; trap 'kill 0; sleep 2' EXIT"),
         ("trap 'kill 0' EXIT", "true"),
         ("true", "trap 'kill -9 $PPID; sleep 0.1' EXIT"),
@@ -230,9 +230,67 @@ fn a_healthy_script_that_dies_of_its_own_signal_succeeds_with_a_warning() {
     side_by_side(SHELLS, |shell| {
         let run = WaitingRun::start(shell, "true", &format!("trap 'kill 0' EXIT; {WAIT_FOR_GO}"));
         run.go();
-        run.machine.prints("a signal has hidden the status");
+        run.machine.prints(IN_DOUBT);
         run.assert_succeeded();
     });
+}
+
+/// The healthy script and the failing one both send the signal and then exit with 1.
+#[test]
+#[ignore = "slow"]
+fn a_status_of_1_after_the_scripts_own_signal_is_only_logged() {
+    let healthy = format!("trap 'exit 1' TERM; {WAIT_FOR_GO}; kill 0");
+    let failing = format!("{SIGNALLING_TRAP}; {WAIT_FOR_GO}; exit 1");
+    for shell in SHELLS {
+        side_by_side([&healthy, &failing], |script| {
+            let run = WaitingRun::start(shell, "trap 'echo $? > seen' EXIT", script);
+            run.go();
+            run.assert_succeeded();
+            run.machine.prints(IN_DOUBT);
+            assert_eq!(run.job.fleet.read("seen"), "0\n", "{shell}: {script}");
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn after_the_scripts_own_signal_the_trap_decides_whether_a_failure_counts() {
+    let endings =
+        [("exit 0", Succeeded), ("[ $status != 7 ] || exit 0", Succeeded), ("exit $status", Failed)];
+    for shell in SHELLS {
+        side_by_side(endings, |(ending, outcome)| {
+            // The trap outlasts the delay after which a failure is notified while its run goes on.
+            let setup = format!("trap 'status=$?; sleep 3; {ending}' EXIT");
+            let run = WaitingRun::start(shell, &setup, &format!("{SIGNALLING_TRAP}; {WAIT_FOR_GO}; exit 7"));
+            run.go();
+            if outcome == Succeeded {
+                run.assert_succeeded();
+                run.machine.prints(ACCEPTED);
+            } else {
+                run.assert_failed(SEVEN);
+            }
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn after_our_stop_the_trap_decides_whether_an_earlier_failure_counts() {
+    // The stop signals the shell only if it finds another process.
+    for (shell, other) in SHELLS.into_iter().flat_map(|shell| [(shell, "true"), (shell, "(sleep 600 &)")]) {
+        side_by_side([("exit 0", Succeeded), ("exit $?", Failed)], |(trap, outcome)| {
+            let setup = format!("{other}; trap '{trap}' EXIT");
+            let run = WaitingRun::start(shell, &setup, &format!("{WAIT_FOR_GO}; exit 1"));
+            run.end_script_behind_paused_shell();
+            run.request_next_run();
+            if outcome == Succeeded {
+                run.assert_succeeded();
+                run.machine.prints(ACCEPTED);
+            } else {
+                run.assert_failed("exit status 1 from the command before the final &");
+            }
+        });
+    }
 }
 
 #[test]
@@ -266,7 +324,7 @@ fn a_trap_may_stop_a_command_that_then_exits_with_an_error() {
 #[ignore = "slow"]
 fn a_service_manager_that_signals_all_processes_causes_no_failure() {
     for shell in SHELLS {
-        side_by_side(["true", "trap 'exit 1' TERM"], |handler| {
+        side_by_side(["true", "trap 'exit 3' TERM"], |handler| {
             let script = format!("{handler}; echo > ready; {WAIT_FOR_GO}");
             let mut run = WaitingRun::start(shell, "true", &script);
             run.job.fleet.wait_for_lines("ready", 1);
@@ -277,7 +335,7 @@ fn a_service_manager_that_signals_all_processes_causes_no_failure() {
             run.job.wait_for_runs(&[Succeeded]);
             assert_eq!(run.job.fleet.read("notified"), "", "{shell}: {handler}");
             if handler != "true" {
-                run.machine.prints("ended with exit status 1 after a signal");
+                run.machine.prints("ended with exit status 3 after a signal");
             }
         });
     }
@@ -409,7 +467,7 @@ fn under_pipefail_the_failure_of_a_pipelines_first_command_counts() {
 fn a_failure_after_the_scripts_own_signal_counts_although_another_child_survives() {
     side_by_side(SHELLS, |shell| {
         let helper = "sh -c 'trap \"\" TERM; echo > ready; exec sleep 600' &";
-        let script = format!("trap 'trap \"\" TERM; kill 0' EXIT; {WAIT_FOR_GO}; exit 7");
+        let script = format!("{SIGNALLING_TRAP}; {WAIT_FOR_GO}; exit 7");
         let run = WaitingRun::launch("1h", shell, helper, &script);
         run.wait_until_known_to_ignore_sigterm();
         run.go();
@@ -421,10 +479,12 @@ fn a_failure_after_the_scripts_own_signal_counts_although_another_child_survives
 #[ignore = "slow"]
 fn a_failure_after_the_scripts_own_signal_outlasts_the_machines_stop_during_the_trap() {
     side_by_side(SHELLS, |shell| {
-        let script = format!("trap 'trap \"\" TERM; kill 0' EXIT; {WAIT_FOR_GO}; exit 7");
-        let mut run = WaitingRun::start(shell, "trap 'sleep 600' EXIT", &script);
+        let script = format!("{SIGNALLING_TRAP}; {WAIT_FOR_GO}; exit 7");
+        let mut run = WaitingRun::start(shell, "trap 'echo > trapped; sleep 600' EXIT", &script);
         run.go();
-        assert_eq!(run.job.fleet.wait_for_lines("notified", 1), [format!("failed: {SEVEN}")]);
+        run.job.fleet.wait_for_lines("trapped", 1);
+        // A stop within 100 ms could be the same service manager's.
+        thread::sleep(Duration::from_secs(2));
         run.machine.signal(Signal::TERM);
         run.machine.prints("letting the run finish");
         run.machine.signal(Signal::TERM);

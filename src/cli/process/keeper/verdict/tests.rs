@@ -28,7 +28,9 @@ struct World {
     /// The command's status if nobody stops it, and if our stop does.
     own_code: u8,
     stopped_code: u8,
-    /// The shell's status if our stop reaches its trap.
+    /// Whether the line's trap ends with `exit 0`.
+    is_trap_accepting: bool,
+    /// The shell's status if our stop reaches any other trap.
     stopped_shell: ExitStatus,
     /// Whether another process makes our stop signal the group although the command has ended.
     has_leftovers: bool,
@@ -39,7 +41,6 @@ struct World {
     /// Whether somebody else's signal came before our stop, and before the shell had the status.
     is_in_doubt: bool,
     has_shell_waited: bool,
-    /// Once the shell has reported the status, a signal no longer changes its own.
     has_waited_undisturbed: bool,
     has_waited_during_stop: bool,
     has_shell_exited: bool,
@@ -53,9 +54,10 @@ impl World {
             stopped_code: code(&[0, 1, TERMINATED]),
             ..Self::default()
         };
-        let shells = [exit_code(0), exit_code(1), exit_code(TERMINATED), ExitStatus::from_raw(SIGKILL)];
+        let shells = [exit_code(1), exit_code(TERMINATED), ExitStatus::from_raw(SIGKILL)];
         world.stopped_shell = *shells.choose(random).expect("there are some");
         world.has_leftovers = random.random();
+        world.is_trap_accepting = random.random();
         world.see(Observation::Detached);
         world
     }
@@ -70,7 +72,9 @@ impl World {
             Event::CommandExits if self.ended_with.is_none() => {
                 let code = if self.was_command_stopped { self.stopped_code } else { self.own_code };
                 self.ended_with = Some(code);
-                if self.has_shell_exited {
+                if self.has_shell_exited && self.is_trap_accepting {
+                    self.see(Observation::OrphanedAfterTrap(exit_code(code)));
+                } else if self.has_shell_exited {
                     self.see(Observation::Orphaned(exit_code(code)));
                 }
             }
@@ -108,14 +112,15 @@ impl World {
         }
         self.has_shell_exited = true;
         let status = match self.ended_with {
+            _ if self.is_trap_accepting => exit_code(0),
             _ if self.is_stopping => self.stopped_shell,
-            Some(code) if self.has_waited_undisturbed => exit_code(code),
+            Some(code) if self.has_waited_undisturbed || !is_hidden_by_shell(code) => exit_code(code),
             _ => exit_code(0),
         };
         self.see(Observation::Exited(status));
     }
 
-    /// What the supervisor has to hear. Only a plain failure is sure to count.
+    /// What the supervisor has to hear last. Only a plain failure is sure to count.
     fn expected(&self) -> Option<Message> {
         let status = exit_code(self.own_code);
         match self.own_code {
@@ -124,14 +129,22 @@ impl World {
             // After a signal to the shell, this may be the status of an interrupted `wait`.
             TERMINATED if !self.has_waited_undisturbed => Some(Message::DetachedHidden(status)),
             TERMINATED if self.has_waited_during_stop => None,
+            1 if self.is_in_doubt && (self.has_shell_waited || !self.is_trap_accepting) => {
+                Some(Message::DetachedHidden(status))
+            }
+            _ if self.is_trap_accepting => Some(Message::DetachedExcused(status)),
             _ if self.is_in_doubt => Some(Message::DetachedFailedAfterSignal(status)),
             _ => Some(Message::DetachedFailed(status)),
         }
     }
 }
 
+fn is_hidden_by_shell(code: u8) -> bool {
+    hidden_codes().split(" | ").any(|hidden| hidden == code.to_string())
+}
+
 #[test]
-fn in_any_order_a_failure_counts_once_unless_our_stop_has_reached_the_command() {
+fn in_any_order_a_failure_counts_once_unless_a_signal_may_have_caused_it_or_the_trap_accepts_it() {
     use Event::*;
     let mut orders = BTreeSet::new();
     for seed in 0..10_000 {
@@ -146,7 +159,9 @@ fn in_any_order_a_failure_counts_once_unless_our_stop_has_reached_the_command() 
             world.apply(*event);
         }
 
-        assert_eq!(world.sent, Vec::from_iter(world.expected()), "seed {seed}: {events:?}");
+        assert_eq!(world.sent.pop(), world.expected(), "seed {seed}: {events:?}");
+        // Only the trap can withdraw a failure.
+        assert!(world.sent.len() <= usize::from(world.is_trap_accepting), "seed {seed}: {events:?}");
         let cause = if world.is_stopping { Cause::Order } else { Cause::Exit };
         assert_eq!(world.verdict.report(), Report::Ended { status: exit_code(0), cause }, "seed {seed}");
         orders.insert(events);
