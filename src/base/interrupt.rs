@@ -9,12 +9,9 @@ use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, select};
 use super::{Instant, caught, defer_on_this_thread};
 
 const THREAD_NAME: &str = "tr-interrupt";
-/// The pause after the first interrupt. It doubles each time.
-const FIRST_PAUSE: Duration = Duration::from_millis(2);
-/// Well within the default safety margin.
-const LONGEST_PAUSE: Duration = Duration::from_millis(100);
-/// Longer, because the program's panic hook prints each panic.
-const LONGEST_PAUSE_AFTER_PANIC: Duration = Duration::from_secs(1);
+/// The pause between interrupts. It is long enough for one to end the call, since a spare one could hit the
+/// caller's next call. And it is well within the default safety margin.
+const PAUSE: Duration = Duration::from_millis(100);
 /// An interrupt that takes longer is logged.
 const SLOW_INTERRUPT: Duration = Duration::from_secs(1);
 /// Keeps a distant deadline from overflowing the clock.
@@ -111,9 +108,7 @@ impl<Owner: CallOwner> Interrupter<'_, Owner> {
             if began.elapsed() >= SLOW_INTERRUPT {
                 self.warn_of_slow_interrupt();
             }
-
-            let longest = if has_panicked { LONGEST_PAUSE_AFTER_PANIC } else { LONGEST_PAUSE };
-            pause = (2 * pause).clamp(FIRST_PAUSE, longest);
+            pause = PAUSE;
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use harness::electors::{MS, leads, steady};
@@ -9,6 +10,9 @@ use harness::warnings::warnings;
 use harness::{CAP, in_own_process, wait_until};
 use taskrunner::election::{Error, ErrorKind, Leadership, MemoryStore};
 use taskrunner::runner::{self, Context, Task};
+
+/// The documented pause between two interrupts.
+const PAUSE: Duration = Duration::from_millis(100);
 
 type CallResult = Result<(), &'static str>;
 
@@ -25,6 +29,11 @@ fn step_down_and_block(leadership: &Leadership, woken: &Receiver<()>) -> CallRes
 
 fn must_not_run() -> CallResult {
     panic!("the call has run")
+}
+
+/// How many repeats a call may have got since then. It is 0, unless the machine has stalled.
+fn repeats_due_since(began: Instant) -> usize {
+    usize::try_from(began.elapsed().as_millis() / PAUSE.as_millis()).expect("a small number")
 }
 
 #[track_caller]
@@ -86,6 +95,52 @@ fn a_term_that_ends_just_as_the_call_succeeds_does_not_lose_its_value() {
         woken.recv_timeout(CAP).map(|()| "a message")
     };
     assert_eq!(leadership.interruptible(call, || _ = wake.send(())).expect("a success"), Ok("a message"));
+}
+
+#[test]
+fn each_repeat_comes_after_a_whole_pause() {
+    let leadership = Leadership::for_test(1);
+    let (wake, woken) = unbounded();
+    let call = || {
+        leadership.step_down();
+        (0..3).map(|_| woken.recv_timeout(CAP)).collect::<Result<Vec<Instant>, _>>()
+    };
+    let outcome = leadership.interruptible(call, || _ = wake.send(Instant::now()));
+    let times = outcome.expect("a success").expect("three interrupts");
+    assert!(times.windows(2).all(|pair| pair[1] - pair[0] >= PAUSE), "{times:?}");
+}
+
+/// As in Postgres, a cancellation travels on a connection of its own, and hits whichever statement runs by then.
+#[test]
+fn a_query_that_one_cancellation_ends_leaves_no_other_to_hit_the_checkpoint() {
+    let leadership = Leadership::for_test(1);
+    let (cancel, in_flight) = unbounded();
+    let query = || {
+        let cancelled = step_down_and_block(&leadership, &in_flight);
+        thread::sleep(20 * MS); // The round trip of the cancellation and the query's error.
+        cancelled
+    };
+    let began = Instant::now();
+    expect_end_of_term(leadership.interruptible(query, || _ = cancel.send(())));
+    assert!(in_flight.len() <= repeats_due_since(began), "{} more are on their way", in_flight.len());
+}
+
+/// As in `tiny_http`, wake-ups queue behind the requests, and each one ends a loop.
+#[test]
+fn a_loop_that_is_busy_when_its_term_ends_leaves_no_wake_up_to_end_the_next_terms_loop() {
+    let leadership = Leadership::for_test(1);
+    let (send, queue) = unbounded();
+    send.send(Some("a request")).expect("the queue is open");
+    let serve = || -> CallResult {
+        while let Some(_request) = queue.recv_timeout(CAP).expect("a request or a wake-up") {
+            leadership.step_down();
+            thread::sleep(20 * MS); // Answers it.
+        }
+        Err("unblocked")
+    };
+    let began = Instant::now();
+    expect_end_of_term(leadership.interruptible(serve, || _ = send.send(None)));
+    assert!(queue.len() <= repeats_due_since(began), "{} wake-ups are left", queue.len());
 }
 
 #[test]

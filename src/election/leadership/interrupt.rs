@@ -13,17 +13,24 @@ use crate::election::model::{Error, Group};
 impl Leadership {
     /// Makes a blocking call, such as `accept`, a read or a query, and wakes it with `interrupt` when the term ends.
     ///
-    /// `call` runs on this thread. When the term ends, another thread calls `interrupt`, and repeats that until `call`
-    /// returns. The pauses in between grow from 2 ms to 100 ms. `interrupt` never runs after this method has returned.
+    /// `call` runs on this thread. When the term ends, another thread calls `interrupt`, and repeats
+    /// that every 100 ms until `call` returns. `interrupt` never runs after this method has returned.
+    ///
+    /// **But its effect can arrive later**: a cancellation may still be on its way, or a wake-up may stay
+    /// queued. So wake only what belongs to this term, and clean up on another connection.
     ///
     /// The inner result is that of `call`. **A success is always returned**, even after the term, since it may hold a
     /// message that was just taken. But after a `shutdown`, `read_line` and `read_to_end` succeed with partial data.
     ///
+    /// - An interrupt that comes before `call` blocks can be lost, so the call ends 100 ms later. Keep the
+    ///   safety margin and the grace period above that.
     /// - Waiting here is no sign of life to a [`heartbeat`](crate::election::Builder::heartbeat).
     /// - This method waits for a running `interrupt`, so give its I/O a timeout. One that takes over a second is logged
     ///   once it or `call` has returned. If neither does, the job is reported as an overrun.
-    /// - If `interrupt` panics, that is logged, and it is repeated at least once a second. A panic of `call` reaches the caller.
-    /// - Each use starts a thread. If you make thousands of calls a second, wrap their whole loop. Uses can be nested.
+    /// - If `interrupt` panics, that is logged, and it is still repeated. A panic of `call` reaches the caller.
+    /// - Each use starts a thread. If you make thousands of calls a second, wrap their whole loop, but
+    ///   only if what you wake ends with the term.
+    /// - Uses can be nested.
     ///
     /// [Jobs that block](crate::guide::blocking) has complete programs.
     ///

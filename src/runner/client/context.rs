@@ -362,7 +362,10 @@ impl Context {
     /// [should end](Self::is_cancelled).
     ///
     /// The rules are those of [`Leadership::interruptible`](crate::election::Leadership::interruptible): another thread
-    /// repeats `interrupt` until `call` returns, and a success is always returned.
+    /// repeats `interrupt` every 100 ms until `call` returns, and a success is always returned.
+    ///
+    /// **An interrupt can take effect after this method has returned.** So wake only what belongs to this
+    /// run: clean up on another connection, and do not return an interrupted one to a pool.
     ///
     /// # Errors
     ///
