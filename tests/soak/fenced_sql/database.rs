@@ -2,8 +2,6 @@
 
 use std::io::{BufRead, BufReader, Write};
 use std::net::Ipv4Addr;
-use std::os::unix::fs::chown;
-use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::{Arc, Mutex, Weak};
@@ -12,8 +10,9 @@ use std::{fs, io, thread};
 use crossbeam_channel::{Receiver, unbounded};
 use harness::process::signal;
 use harness::server::free_port;
-use harness::{BULK_CAP, CAP, Process, Proxy, eventually, run, unique_group, wait_until};
-use rustix::process::{Signal, geteuid};
+use harness::sql::{start_postgres, unprivileged};
+use harness::{CAP, Process, Proxy, eventually, run, unique_group, wait_until};
+use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
@@ -252,17 +251,6 @@ impl Drop for DatabaseServer {
     }
 }
 
-fn start_postgres(dir: &Path, port: u16) -> Process {
-    let mut init = unprivileged("initdb", dir);
-    init.args(["--pgdata=data", "--username=postgres", "--auth=trust", "--no-locale", "--no-sync"]);
-    let mut init = Process::capture(&mut init);
-    assert!(init.wait_within(BULK_CAP).success());
-
-    let mut server = unprivileged("postgres", dir);
-    server.args(["-D", "data", "--listen_addresses=127.0.0.1", "--unix_socket_directories=", "--fsync=off"]);
-    Process::capture(server.arg(format!("--port={port}")))
-}
-
 fn start_pgbouncer(dir: &Path, port: u16, server_port: u16) -> Process {
     // With round robin, a client's next transaction gets another session, if one is idle.
     let settings = format!(
@@ -286,16 +274,4 @@ fn start_mariadb(dir: &Path, port: u16) -> Process {
     let mut server = unprivileged("mariadbd", dir);
     server.args(["--no-defaults", "--bind-address=127.0.0.1", "--socket=socket", "--skip-grant-tables"]);
     Process::capture(server.arg(format!("--port={port}")).arg("--datadir").arg(dir))
-}
-
-/// A command that runs in `dir` and owns it. The servers refuse to run as root.
-fn unprivileged(program: &str, dir: &Path) -> Command {
-    const NOBODY: u32 = 65534;
-    let mut command = Command::new(program);
-    command.current_dir(dir).env("LC_ALL", "C").stdin(Stdio::null());
-    if geteuid().is_root() {
-        chown(dir, Some(NOBODY), Some(NOBODY)).expect("root can give a directory away");
-        command.uid(NOBODY).gid(NOBODY);
-    }
-    command
 }

@@ -31,6 +31,8 @@ pub mod replicas;
 pub mod sentinels;
 #[cfg(unix)]
 pub mod server;
+#[cfg(unix)]
+pub mod sql;
 
 pub use cases::cases;
 pub use rounds::rounds;
