@@ -39,6 +39,7 @@ every        7  `every` has one success in each period, through kills, deploys, 
 logins       7  `every` and tasks while tokens expire, with and without `valid_for`, on one server, on Sentinel and on a cluster
 lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can
 fenced       4  fences in Redis, Postgres and (but for --short) PgBouncer, MariaDB and SQLite, through kills, hangs and failovers; needs apt
+recipes      2  recipes of the guide with Postgres, ureq and tiny_http, and a program that exits in `on_demote`; needs apt
 old-locks    3  rolling deploys from redis-py and (but for --short) rslock, and back; installs both
 prefix       1  the server tests of the election again, under a lease prefix and its ACL
 growth       1  threads, descriptors and memory through many changes of the leader
@@ -103,6 +104,7 @@ run() {
         soak fenced_writes::
         tests/scripts/check_fences.sh
         ;;
+    recipes) tests/scripts/check_recipes.sh ;;
     old-locks)
         python3 -c 'import redis' 2>/dev/null || /usr/bin/python3 -c 'import redis' 2>/dev/null ||
             tests/scripts/install_packages.sh python3-redis

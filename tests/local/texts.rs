@@ -155,3 +155,16 @@ fn each_program_of_the_guide_is_a_cargo_example() {
         assert!(manifest.contains(&line), "Cargo.toml has no example for {file}");
     }
 }
+
+/// `tests/soak.sh recipes` runs them, since this crate does not depend on the crates that they use.
+#[test]
+fn each_tested_recipe_appears_verbatim_in_the_guide() {
+    let guide: String = guide_pages().map(|page| read(&page)).collect();
+    let entries = fs::read_dir(in_repository("tests/soak/recipes/src")).expect("it exists");
+    for file in entries.map(|entry| entry.expect("readable").path()).filter(|path| !path.ends_with("lib.rs"))
+    {
+        let source = read(&file).replace("pub fn ", "fn ");
+        let (_, recipe) = source.split_once("\n\n").expect("a header, and then the recipe");
+        assert!(guide.contains(&format!("\n{recipe}```")), "copy {} into the guide", file.display());
+    }
+}
