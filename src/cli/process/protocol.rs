@@ -60,7 +60,7 @@ pub(crate) enum Message {
     DetachedFailed(ExitStatus),
     /// It has failed after a signal that the keeper did not send: its own `kill 0`, or a service manager's stop.
     DetachedFailedAfterSignal(ExitStatus),
-    /// Such a signal may have caused its status, so nobody knows whether it has failed.
+    /// It has died of such a signal, so nobody knows whether it has failed.
     DetachedHidden(ExitStatus),
     /// A trap of the line has accepted its failure, or may have caused it. This withdraws an earlier failure.
     DetachedExcused(ExitStatus),

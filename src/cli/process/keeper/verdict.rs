@@ -18,8 +18,6 @@ use crate::cli::process::signals::STOP_SIGNALS;
 const SIGNAL_BASE: i32 = 128;
 /// ksh93 adds this instead.
 const KSH_SIGNAL_BASE: i32 = 256;
-/// The usual status of a script's handler for a stop signal, as in `trap 'exit 1' TERM`.
-const HANDLER_CODE: i32 = 1;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Observation {
@@ -60,8 +58,7 @@ enum DetachedResult {
     Failed(ExitStatus),
     /// Only the supervisor knows whether that signal was part of its own stop.
     FailedAfterSignal(ExitStatus),
-    /// A signal to its shell has ended it too, directly or through a handler. After its own `kill 0`, a healthy script looks
-    /// the same.
+    /// It has died of a signal that ended its shell too. After its own `kill 0`, a healthy script looks the same.
     Hidden(ExitStatus),
     /// A trap of the line has accepted the failure, or may have caused it.
     Excused(ExitStatus),
@@ -87,8 +84,6 @@ impl Verdict {
                 } else if self.is_only_signal_ours() {
                     // The command had ended before that signal.
                     DetachedResult::Failed
-                } else if status.code() == Some(HANDLER_CODE) {
-                    DetachedResult::Hidden
                 } else {
                     DetachedResult::FailedAfterSignal
                 };
@@ -181,7 +176,7 @@ impl Verdict {
 pub(crate) fn hidden_codes() -> String {
     let signals = STOP_SIGNALS.into_iter().chain([SIGHUP]);
     let deaths = signals.flat_map(|signal| [SIGNAL_BASE + signal, KSH_SIGNAL_BASE + signal]);
-    Vec::from_iter(deaths.chain([HANDLER_CODE]).map(|code| code.to_string())).join(" | ")
+    Vec::from_iter(deaths.map(|code| code.to_string())).join(" | ")
 }
 
 fn is_stop_signal(status: ExitStatus) -> bool {

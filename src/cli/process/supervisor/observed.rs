@@ -76,8 +76,8 @@ impl Observed {
             }
             Message::DetachedHidden(status) => {
                 self.detached_warning = Some(format!(
-                    "a signal may have caused the status of the command before the final & ({}), so the run does not \
-                     count as failed; if the script calls \"kill 0\", make it signal only its own children",
+                    "a signal has hidden the status of the command before the final & ({}), so the run does not count \
+                     as failed; if the script calls \"kill 0\", write: trap 'trap \"\" TERM; kill 0' EXIT",
                     RunEnding::Exited(status)
                 ));
             }

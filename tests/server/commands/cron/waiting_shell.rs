@@ -14,7 +14,7 @@ const PAST_THE_CHECK: Duration = Duration::from_secs(4);
 const SEVEN: &str = "exit status 7 from the command before the final &";
 /// A script with this keeps its own status.
 const SIGNALLING_TRAP: &str = "trap 'trap \"\" TERM; kill 0' EXIT";
-const IN_DOUBT: &str = "a signal may have caused the status";
+const IN_DOUBT: &str = "a signal has hidden the status";
 const ACCEPTED: &str = "but the run does not count as failed, since the line's trap";
 /// Its shell pauses between two steps.
 const PAUSING_TRAP: &str = "mkdir lock; trap 'kill -STOP $$; sleep 0.1; rmdir lock' EXIT";
@@ -235,19 +235,18 @@ fn a_healthy_script_that_dies_of_its_own_signal_succeeds_with_a_warning() {
     });
 }
 
-/// The healthy script and the failing one both send the signal and then exit with 1.
+/// Both scripts send the signal and then exit with 1, the most common status of a failure.
 #[test]
 #[ignore = "slow"]
-fn a_status_of_1_after_the_scripts_own_signal_is_only_logged() {
-    let healthy = format!("trap 'exit 1' TERM; {WAIT_FOR_GO}; kill 0");
-    let failing = format!("{SIGNALLING_TRAP}; {WAIT_FOR_GO}; exit 1");
+fn a_status_that_the_script_chooses_after_its_own_signal_counts() {
+    let by_handler = format!("trap 'exit 1' TERM; {WAIT_FOR_GO}; kill 0");
+    let by_work = format!("{SIGNALLING_TRAP}; {WAIT_FOR_GO}; exit 1");
     for shell in SHELLS {
-        side_by_side([&healthy, &failing], |script| {
+        side_by_side([&by_handler, &by_work], |script| {
             let run = WaitingRun::start(shell, "trap 'echo $? > seen' EXIT", script);
             run.go();
-            run.assert_succeeded();
-            run.machine.prints(IN_DOUBT);
-            assert_eq!(run.job.fleet.read("seen"), "0\n", "{shell}: {script}");
+            run.assert_failed("exit status 1 from the command before the final &");
+            assert_eq!(run.job.fleet.read("seen"), "1\n", "{shell}: {script}");
         });
     }
 }

@@ -129,9 +129,6 @@ impl World {
             // After a signal to the shell, this may be the status of an interrupted `wait`.
             TERMINATED if !self.has_waited_undisturbed => Some(Message::DetachedHidden(status)),
             TERMINATED if self.has_waited_during_stop => None,
-            1 if self.is_in_doubt && (self.has_shell_waited || !self.is_trap_accepting) => {
-                Some(Message::DetachedHidden(status))
-            }
             _ if self.is_trap_accepting => Some(Message::DetachedExcused(status)),
             _ if self.is_in_doubt => Some(Message::DetachedFailedAfterSignal(status)),
             _ => Some(Message::DetachedFailed(status)),
