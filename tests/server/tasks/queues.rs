@@ -1,5 +1,7 @@
 //! Several queues that share an instance's workers, and pausing one of them.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
@@ -115,6 +117,44 @@ fn a_queue_that_each_fetch_empties_gets_no_more_than_its_share() {
     // Its weight gives it a seventh.
     let [_, _, bulk] = shares(&queues, 1500);
     assert!(bulk <= 1500 / 4, "{bulk}");
+}
+
+/// The backlog's tasks are numbered in the order of the stream, and one worker starts them in that order.
+#[test]
+fn a_light_queue_does_not_wait_behind_what_was_fetched_ahead_from_a_backlog() {
+    const BACKLOG: usize = 5000;
+    let (server, proxy) = distant_server();
+    let client = Client::builder(server.url(), "shop").connect().expect("valid options");
+    let backlog = Task::<usize>::new("backlog");
+    let light = Task::<()>::new("light").queue("light");
+    assert!(backlog.dispatch_many(&client, 0..BACKLOG).iter().all(Result::is_ok));
+
+    let last_started = Arc::new(AtomicUsize::new(0));
+    let started = Arc::clone(&last_started);
+    let run_backlog = move |context: &Context, number: usize| {
+        started.store(number, Ordering::SeqCst);
+        context.sleep(Duration::from_millis(2))
+    };
+    let (ran, ran_after) = unbounded();
+    let run_light = move |_: &Context, (): ()| ran.send(last_started.load(Ordering::SeqCst));
+    let builder = TaskRunner::builder(proxy.url(), "shop").add_queue("light").workers(1);
+    let _runner = builder.task(&backlog, run_backlog).task(&light, run_light).start().expect("it starts");
+
+    // A busy machine can let the worker catch up first, so one overtaking is enough.
+    eventually(CAP, || {
+        let last_fetched = last_delivered_number(&server);
+        light.dispatch(&client, &()).expect("it is dispatched");
+        let last_started = ran_after.recv_timeout(CAP).expect("it runs");
+        (last_started < last_fetched).then_some(()).ok_or((last_started, last_fetched))
+    });
+}
+
+/// The payload of the main queue's newest pending task, or 0 if there is none.
+fn last_delivered_number(server: &Server) -> usize {
+    let script = "local pending = redis.pcall('XPENDING', KEYS[1], 'shop')
+        local entry = pending[3] and redis.call('XRANGE', KEYS[1], pending[3], pending[3])[1]
+        return entry and cjson.decode(entry[2][2]).payload or 0";
+    server.command(&["EVAL", script, "1", "shop:queue"]).int() as usize
 }
 
 #[test]

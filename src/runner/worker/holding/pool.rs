@@ -1,7 +1,7 @@
 //! The worker threads, and the entries that wait for one.
 //!
-//! - Entries wait in *batches*, sorted by priority and then by arrival. Several workers take entries from the same batch. A
-//!   batch is *exhausted* once all its entries are taken.
+//! - Entries wait in *batches*, sorted by priority and then by arrival, unless a queue was [moved forward](Pool::move_forward).
+//!   Several workers take entries from the same batch. A batch is *exhausted* once all its entries are taken.
 //! - A queue's *cap* is the most workers that may run its tasks at once. A batch is *startable* unless it is exhausted or
 //!   its cap is reached.
 //! - The pool should have its *target* number of workers, plus *substitutes* for those whose task ignores its timeout or
@@ -11,6 +11,7 @@
 //! - *Room* is how many more entries are worth fetching. A fetcher *reserves* room before it asks the server, so that no
 //!   other fetcher fills the same room.
 
+use std::cmp::Reverse;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -81,7 +82,7 @@ pub(crate) struct SharedBatch {
     /// The queue's weight under strict priority, and otherwise 0.
     priority: u32,
     cap: Option<Arc<WorkerCap>>,
-    /// A batch with a higher priority has arrived, so the workers have to leave this one.
+    /// Another batch has gone ahead, so the workers have to leave this one.
     is_overtaken: AtomicBool,
 }
 
@@ -409,6 +410,21 @@ impl Pool {
         true
     }
 
+    /// Moves the batches of these queues ahead of the others with the same priority. Each queue keeps its own order.
+    pub(crate) fn move_forward(&self, queues: &[usize]) {
+        let rank = |shared: &Arc<SharedBatch>| (Reverse(shared.priority), !queues.contains(&shared.queue));
+        let mut state = self.lock();
+        let batches = state.batches.make_contiguous();
+        if batches.is_sorted_by_key(rank) {
+            return;
+        }
+
+        batches.sort_by_key(rank);
+        for shared in batches.iter().filter(|shared| !queues.contains(&shared.queue)) {
+            shared.is_overtaken.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// Lets the workers take no more entries, and end after the task that they run. Returns the batches with entries
     /// that no worker has taken.
     pub(crate) fn close(&self) -> Vec<Arc<SharedBatch>> {
@@ -530,7 +546,7 @@ impl Pool {
 
     /// Takes the next entry of a batch, and returns its index. The worker counts as busy until it drops the guard.
     ///
-    /// Returns `None` if the batch is exhausted, one with a higher priority has arrived, or the pool has surplus workers.
+    /// Returns `None` if the batch is exhausted, another has gone ahead of it, or the pool has surplus workers.
     /// The worker then calls `next_batch`, which gives it a batch or ends it.
     pub(crate) fn take<'a>(&'a self, shared: &'a SharedBatch) -> Option<(usize, BusyWorker<'a>)> {
         if self.surplus.load(Ordering::Relaxed) > 0 || shared.is_overtaken.load(Ordering::Relaxed) {

@@ -266,6 +266,9 @@ impl<'a> Reader<'a> {
             outcomes.push(ReadOutcome { index, count, is_emptied: found.is_emptied });
         }
 
+        let emptied = Vec::from_iter(
+            arrivals.iter().filter(|arrival| arrival.found.is_emptied).map(|arrival| arrival.queue.index),
+        );
         arrivals.retain(|arrival| !arrival.found.entries.is_empty());
         self.prepare_entries(&mut arrivals);
         if self.instance.settings.is_strict {
@@ -281,6 +284,9 @@ impl<'a> Reader<'a> {
                 &cancelled,
             );
         }
+        // A queue with light traffic should not wait behind what was fetched ahead from a backlog. The turns have already
+        // given each queue its share.
+        self.instance.pool.move_forward(&emptied);
         outcomes
     }
 

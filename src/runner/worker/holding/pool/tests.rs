@@ -7,8 +7,17 @@ use super::*;
 use crate::runner::model::Entry;
 
 fn add(pool: &Pool, priority: u32, count: usize) {
+    add_from(pool, 0, priority, count);
+}
+
+fn add_from(pool: &Pool, queue: usize, priority: u32, count: usize) {
     let entry = |_| Entry { id: "1-0".into(), fields: Default::default(), deliveries: 1, has_waited: false };
-    assert!(pool.add(0, priority, None, &EntryBatch::new(&"c".into(), (0..count).map(entry).collect(), CAP)));
+    assert!(pool.add(
+        queue,
+        priority,
+        None,
+        &EntryBatch::new(&"c".into(), (0..count).map(entry).collect(), CAP)
+    ));
 }
 
 /// Starts a worker that takes one entry and never comes back for another. It reports that entry's priority.
@@ -54,6 +63,35 @@ fn more_urgent_entries_are_wanted_until_there_is_one_for_each_worker() {
         pool.lowest_next_priority()
     });
     assert_eq!(lowest, [1, 1, 1, 5, 9].map(Some));
+}
+
+#[test]
+fn a_queue_that_moves_forward_keeps_its_order_and_passes_no_higher_priority() {
+    let pool = Pool::default();
+    // The sizes tell the batches apart.
+    for (queue, priority, size) in [(0, 9, 1), (1, 5, 2), (2, 5, 3), (1, 5, 4), (2, 5, 5)] {
+        add_from(&pool, queue, priority, size);
+    }
+    pool.move_forward(&[2]);
+
+    let sizes = Vec::from_iter(pool.lock().batches.iter().map(|shared| shared.left()));
+    assert_eq!(sizes, [1, 3, 5, 2, 4]);
+}
+
+#[test]
+fn workers_leave_their_batch_only_if_another_has_moved_ahead() {
+    let pool = Pool::default();
+    add_from(&pool, 0, 0, 100);
+    add_from(&pool, 1, 0, 1);
+    let (backlog, _) = pool.next_batch().expect("a batch");
+
+    pool.move_forward(&[0, 2]);
+    assert!(pool.take(&backlog).is_some());
+
+    pool.move_forward(&[1]);
+    assert!(pool.take(&backlog).is_none());
+    let (next, _) = pool.next_batch().expect("a batch");
+    assert_eq!(next.queue, 1);
 }
 
 /// A pool whose workers are all busy. They are the calling thread.
