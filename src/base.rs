@@ -16,6 +16,7 @@ mod metrics;
 pub(crate) mod os;
 mod outage;
 mod panics;
+mod random;
 mod setters;
 #[cfg(feature = "runner")]
 pub(crate) mod text;
@@ -33,15 +34,16 @@ pub(crate) use escape::{escape_controls, escape_glob};
 #[cfg(feature = "tls")]
 pub(crate) use files::read_limited;
 pub(crate) use fork::PerProcess;
+#[cfg(feature = "runner")]
+pub(crate) use fork::in_one_process;
 #[cfg(test)]
 pub(crate) use fork::pretend_to_be_forked;
-#[cfg(feature = "runner")]
-pub(crate) use fork::{in_one_process, rng};
 pub(crate) use interrupt::{CallOwner, interruptible};
 pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;
 pub(crate) use panics::{caught, locked, message_of};
+pub(crate) use random::random;
 pub(crate) use setters::{SetterCalls, set_twice};
 pub(crate) use thread::JoinableThread;
 #[cfg(feature = "runner")]

@@ -11,7 +11,7 @@ thread_local! {
     static KNOWN_PROCESS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-fn process_id() -> u32 {
+pub(super) fn process_id() -> u32 {
     KNOWN_PROCESS.get().unwrap_or_else(process::id)
 }
 
@@ -112,20 +112,4 @@ impl<T> fmt::Debug for PerProcess<T> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PerProcess")
     }
-}
-
-/// The thread's random generator, for code that runs on a user's thread. A forked child would otherwise draw the same
-/// numbers as its parent.
-#[cfg(feature = "runner")]
-pub(crate) fn rng() -> rand::rngs::ThreadRng {
-    thread_local! {
-        static SEEDED_IN: Cell<Option<u32>> = const { Cell::new(None) };
-    }
-    let mut rng = rand::rng();
-    let process = Some(process_id());
-    // If the system refuses a seed, the next call asks again.
-    if SEEDED_IN.get() != process && rng.reseed().is_ok() {
-        SEEDED_IN.set(process);
-    }
-    rng
 }

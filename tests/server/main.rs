@@ -6,6 +6,7 @@ mod commands;
 mod connections;
 mod election;
 mod formats;
+mod guest;
 mod guide;
 mod monitoring;
 mod settled;

@@ -1,9 +1,8 @@
 //! The Lua scripts of the task queue, and the commands that run them.
 
-use rand::RngExt;
 use redis::{Cmd, ToRedisArgs};
 
-use crate::base::rng;
+use crate::base::random;
 use crate::runner::model::Entry;
 
 /// The most values that a script passes to one command. Lua's stack has room for 8000.
@@ -68,7 +67,7 @@ impl Script {
 
 /// The random number from which `append.lua` makes ids.
 pub(crate) fn id_seed() -> u32 {
-    rng().random()
+    random()
 }
 
 /// Whether a script can copy all fields of this entry.

@@ -32,6 +32,11 @@ pub fn sqlite3() -> Option<PathBuf> {
     find(&["sqlite3"], &[":memory:", sql]).or_else(|| skip("sqlite3 3.35 or later (Debian: sqlite3)"))
 }
 
+/// Valgrind, or `None` if the test must be skipped.
+pub fn valgrind() -> Option<PathBuf> {
+    find(&["valgrind"], &["--version"]).or_else(|| skip("Valgrind (Debian: valgrind)"))
+}
+
 /// The first of the programs that succeeds with these arguments.
 fn find(programs: &[&str], args: &[&str]) -> Option<PathBuf> {
     // `env` turns a missing program into an exit status.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use crossbeam_channel::Sender;
 
 use super::send_queue::{Purpose, QueuedOperation};
-use crate::base::{Instant, log};
+use crate::base::{Instant, log, random};
 use crate::election::leadership::{Event, LeaseUse, SharedState};
 use crate::election::model::{
     Answer, Demotion, Error, ErrorKind, Group, InstanceId, Leader, LeaseOperation, Operation, Reason, Timing,
@@ -139,7 +139,8 @@ impl Election {
         timing: Timing,
         calls: Option<Arc<CallQueue>>,
     ) -> Self {
-        let now = present_moment();
+        // This is the user's thread, where `present_moment` could panic.
+        let now = Moment { at: Instant::now(), dice: random() };
         let machine = Machine::new(id.clone(), timing, setup.participant, now);
         Self {
             shared: Arc::clone(&handle.shared),
@@ -502,7 +503,7 @@ impl AnnouncedTerm {
     }
 }
 
-/// The present time and a random number, since the machine reads neither by itself.
+/// The present time and a random number, since the machine reads neither by itself. Only for the driver's thread.
 pub(super) fn present_moment() -> Moment {
     Moment { at: Instant::now(), dice: rand::random() }
 }

@@ -5,12 +5,11 @@
 
 use std::slice;
 
-use rand::RngExt;
 use redis::{Value, cmd};
 
 use super::DeadLetterStore;
 use super::letter::{NeededLock, delayed, delayed_set, needed_lock, own_fields, retry_field, task_id};
-use crate::base::{millis, rng};
+use crate::base::{millis, random};
 use crate::redis::CallError;
 use crate::runner::model::{DeadLetterFilter, Entry, FIELD, Field, RETRY_FIELD, Requeued};
 use crate::runner::store::locks::{LockRequest, UNLOCK};
@@ -34,7 +33,7 @@ impl DeadLetterStore<'_> {
         // The claim is a short lock on the letter, so that two clients do not both add its task.
         let claim = self.session.keys.requeue_claim(&letter.id);
         // `UNLOCK` deletes the claim only if it has this value, so it is safe to send even if `CLAIM` has failed.
-        let value = rng().random::<u64>();
+        let value = random::<u64>();
         // Long enough for this call and five in `copy_and_delete`, even if each takes its whole timeout.
         let lasts_ms = millis(6 * self.session.call_limit());
 

@@ -6,12 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rand::RngExt;
-
 use super::ScheduleStore;
 use super::replaced::ReplacedSchedule;
 use super::stored::{SetOutcome, name_is_declared};
-use crate::base::{Instant, log, rng};
+use crate::base::{Instant, log, random};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
 use crate::runner::store::reply::is_denied;
@@ -77,7 +75,7 @@ impl ScheduleStore<'_> {
                 SetOutcome::Added | SetOutcome::Updated => return Ok(()),
                 // Two clients can cancel each other's claims, so each waits for a random time.
                 SetOutcome::Unclaimed => {
-                    let pause = began.elapsed().min(pause_left / 4).mul_f64(rng().random());
+                    let pause = began.elapsed().min(pause_left / 4).mul_f64(random());
                     pause_left -= pause;
                     // A stop ends the pause, and fails the next attempt.
                     self.session.connection.pause_before(pause, Instant::NEVER);

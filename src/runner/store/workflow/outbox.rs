@@ -22,12 +22,11 @@ use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::time::Duration;
 
-use rand::RngExt;
 use redis::cmd;
 
 use super::message::{Delivery, Locking, OutboxMessage};
 use super::order::{SkippedMessages, next_round};
-use crate::base::{Instant, rng};
+use crate::base::{Instant, random};
 use crate::redis::Generation;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::connection::on_one_server;
@@ -70,13 +69,7 @@ struct OutboxPass {
 
 impl Default for Forwarder {
     fn default() -> Self {
-        Self {
-            id: rng().random(),
-            pass: OutboxPass::default(),
-            previous_end: 0,
-            has_left: false,
-            generation: 0,
-        }
+        Self { id: random(), pass: OutboxPass::default(), previous_end: 0, has_left: false, generation: 0 }
     }
 }
 
