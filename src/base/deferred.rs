@@ -49,15 +49,24 @@ pub(crate) struct DeferredCalls {
 
 #[derive(Default)]
 struct DeferredState {
-    /// Each call with its size.
-    waiting: VecDeque<(usize, Box<dyn FnOnce() + Send>)>,
+    waiting: VecDeque<DeferredCall>,
     bytes: usize,
     pushed: u64,
     finished: u64,
+    /// [`DeferredCalls::wait_for_marked`] waits until this many calls have finished.
+    marked: u64,
     has_thread: bool,
     /// When the call in progress began.
     busy_since: Option<Instant>,
+    /// When the call in progress was queued.
+    running_queued_at: Option<Instant>,
     is_flushing: bool,
+}
+
+struct DeferredCall {
+    bytes: usize,
+    queued_at: Instant,
+    call: Box<dyn FnOnce() + Send>,
 }
 
 impl DeferredCalls {
@@ -83,8 +92,9 @@ impl DeferredCalls {
             state.has_thread = true;
             state.is_flushing = false;
         }
-        state.waiting.push_back((CALL_BYTES + bytes, Box::new(call)));
-        state.bytes += CALL_BYTES + bytes;
+        let bytes = CALL_BYTES + bytes;
+        state.waiting.push_back(DeferredCall { bytes, queued_at: Instant::now(), call: Box::new(call) });
+        state.bytes += bytes;
         state.pushed += 1;
         self.changed.get().notify_all();
         true
@@ -93,6 +103,24 @@ impl DeferredCalls {
     /// Whether no call waits behind the one in progress.
     pub(crate) fn is_empty(&self) -> bool {
         locked(self.state.get()).waiting.is_empty()
+    }
+
+    /// Makes [`wait_for_marked`](Self::wait_for_marked) wait for all calls so far.
+    pub(crate) fn mark(&self) {
+        let mut state = locked(self.state.get());
+        state.marked = state.pushed;
+    }
+
+    /// Waits for the marked calls, but only until the oldest unfinished call is `limit` old. So a queue that is blocked or
+    /// far behind is not waited for, and the waits of many callers do not add up.
+    pub(crate) fn wait_for_marked(&self, limit: Duration) {
+        let state = locked(self.state.get());
+        let oldest = state.running_queued_at.or(state.waiting.front().map(|call| call.queued_at));
+        let Some(oldest) = oldest else { return };
+
+        let marked = state.marked;
+        let left = limit.saturating_sub(oldest.elapsed());
+        drop(self.changed.get().wait_timeout_while(state, left, |it| it.finished < marked));
     }
 
     /// Waits briefly for the calls so far, and for the thread's end unless more follow. A call that has been blocked for
@@ -113,13 +141,15 @@ impl DeferredCalls {
             let is_idle = |it: &mut DeferredState| it.waiting.is_empty() && !it.is_flushing;
             let woken = self.changed.get().wait_timeout_while(state, IDLE_LIMIT, is_idle);
             state = woken.unwrap_or_else(PoisonError::into_inner).0;
-            let Some((bytes, call)) = state.waiting.pop_front() else { break };
+            let Some(DeferredCall { bytes, queued_at, call }) = state.waiting.pop_front() else { break };
             (state.bytes, state.busy_since) = (state.bytes - bytes, Some(Instant::now()));
+            state.running_queued_at = Some(queued_at);
             drop(state);
             // The program's panic hook has shown a panic.
             caught(call).ok();
             state = locked(self.state.get());
             (state.finished, state.busy_since) = (state.finished + 1, None);
+            state.running_queued_at = None;
             self.changed.get().notify_all();
         }
         state.has_thread = false;

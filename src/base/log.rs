@@ -3,12 +3,17 @@
 //! A logger that uses `println!` panics when standard output is closed. That would end one of our threads, or abort the
 //! process if it happened in a `drop` during another panic. And any logger blocks when its pipe is full. So use these
 //! macros instead of the crate's: a file that logs has `use crate::base::log;`.
+//!
+//! A callback may end the process, and with it the queued messages. So it first [waits](wait_for_reasons) for the *reasons*:
+//! warnings, errors, and whatever [`mark_as_reason`] adds. Other messages delay no callback, and so no handover.
 
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
+
+use ::log::{Level, LevelFilter};
 
 use super::abridge::{MAX_MESSAGE_CHARS, abridged};
 use super::clock::Instant;
@@ -30,7 +35,10 @@ macro_rules! log_at {
             // Expanded here, so that the record has the caller's module and line.
             let write = |text: &str| ::log::log!(target: TARGET, ::log::Level::$level, "{text}");
             // The program's panic hook has shown the panic.
-            $crate::base::caught(|| $crate::base::log::deliver(format!($($message)+), TARGET, write)).ok();
+            $crate::base::caught(|| {
+                $crate::base::log::deliver(format!($($message)+), ::log::Level::$level, TARGET, write);
+            })
+            .ok();
         }
     }};
 }
@@ -154,7 +162,7 @@ const fn is_within(module: &str, parent: &str) -> bool {
 }
 
 /// Passes a message to the logger, or queues it if this thread must not wait.
-pub(crate) fn deliver(message: String, target: &'static str, write: fn(&str)) {
+pub(crate) fn deliver(message: String, level: Level, target: &'static str, write: fn(&str)) {
     let bytes = message.len();
     let write_message = move || write(&escape_controls(&abridged(&message, MAX_MESSAGE_CHARS)));
     if !must_defer() {
@@ -174,7 +182,26 @@ pub(crate) fn deliver(message: String, target: &'static str, write: fn(&str)) {
     if !is_queued {
         DROPPED.fetch_add(1, Ordering::Relaxed);
         UNMENTIONED.fetch_add(1, Ordering::Relaxed);
+    } else if level <= Level::Warn {
+        mark_as_reason();
     }
+}
+
+/// Makes callbacks wait for the messages that are queued so far, whatever their level.
+pub(crate) fn mark_as_reason() {
+    MESSAGES.mark();
+}
+
+/// Waits until the logger has the reasons that are queued, but not for a logger that is already `limit` behind.
+pub(crate) fn wait_for_reasons(limit: Duration) {
+    if is_on() {
+        MESSAGES.wait_for_marked(limit);
+    }
+}
+
+/// Whether the program logs at all.
+pub(crate) fn is_on() -> bool {
+    ::log::max_level() != LevelFilter::Off
 }
 
 /// Runs a stop, which a blocked logger must not hold up. Then waits briefly for the queued messages, because the program may be

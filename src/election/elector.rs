@@ -688,6 +688,12 @@ impl Elector {
         self.runtime.owner.role_of_caller().is_some()
     }
 
+    /// How long a callback waits for the log.
+    #[cfg(feature = "runner")]
+    pub(crate) fn log_limit(&self) -> Duration {
+        self.runtime.timing.log_limit()
+    }
+
     /// Fails in a forked child.
     #[cfg(feature = "runner")]
     pub(crate) fn check_process(&self) -> Result<(), Error> {

@@ -32,7 +32,7 @@ use super::model::{
     Action, Answer, EndReason, Error, ErrorKind, Group, HIGHEST_FLOOR, InstanceId, LeaseOperation, Reason,
     RelayedScript, look,
 };
-use crate::base::{Instant, log};
+use crate::base::{Instant, defer_on_this_thread, log};
 pub(crate) use common::CommonState;
 pub use event::Event;
 pub use fence::Fence;
@@ -392,6 +392,12 @@ impl Leadership {
 
         if was_valid {
             self.record_rejection(&cause);
+            // The message precedes the term's end, since a callback may exit then. A blocked logger must not delay that end.
+            let _defers = self.shared.common().map(|_| defer_on_this_thread());
+            let group = self.group().map_or("test", Group::name);
+            log::warn!(
+                "group {group:?}: stepping down because a fenced write with token {token} was rejected: {cause}"
+            );
         }
         match &self.shared.link {
             // The driver must hear of the token before it notices the term's end, or it could release the lease first.
@@ -400,11 +406,9 @@ impl Leadership {
         }
         self.shared.give_up(token);
 
-        if was_valid {
-            let group = self.group().map_or("test", Group::name);
-            log::warn!(
-                "group {group:?}: stepping down because a fenced write with token {token} was rejected: {cause}"
-            );
+        // The caller may exit on this error.
+        if let Some(common) = self.shared.common() {
+            log::wait_for_reasons(common.log_limit);
         }
         Error::fence_rejected(token, &cause)
     }

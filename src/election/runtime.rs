@@ -137,7 +137,7 @@ impl Runtime {
             calls,
             reports,
             warnings: Warnings::new(timing.wait),
-            common: Arc::default(),
+            common: Arc::new(CommonState::new(timing.log_limit())),
             work,
             ignores_late_work,
             has_crashed: AtomicBool::new(false),
@@ -177,8 +177,9 @@ impl Runtime {
         let group = self.group.clone();
         let reports = self.reports.clone();
         let warnings = self.warnings.clone();
-        stopper
-            .spawn(ThreadRole::Callback, "tr-reports", move || callbacks.run(&group, &reports, &warnings))?;
+        let log_limit = self.timing.log_limit();
+        let run = move || callbacks.run(&group, &reports, &warnings, log_limit);
+        stopper.spawn(ThreadRole::Callback, "tr-reports", run)?;
         Ok(())
     }
 

@@ -11,6 +11,7 @@ mod contract;
 mod demo;
 mod ended;
 mod every;
+mod exiting;
 mod failing_jobs;
 mod fence_tokens;
 mod first_programs;

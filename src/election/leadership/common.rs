@@ -2,6 +2,7 @@
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use super::heartbeat::HeartbeatLog;
 use crate::base::DeferredCalls;
@@ -17,15 +18,18 @@ pub(crate) struct CommonState {
     pub(crate) heartbeat_warnings: HeartbeatLog,
     /// Why a job of an earlier term may still run. Nothing can tell us that it has ended, so this is never cleared.
     pub(crate) unstopped_job: OnceLock<Error>,
+    /// How long a callback waits for the log.
+    pub(crate) log_limit: Duration,
 }
 
-impl Default for CommonState {
-    fn default() -> Self {
+impl CommonState {
+    pub(crate) fn new(log_limit: Duration) -> Self {
         Self {
             wakers: DeferredCalls::new("tr-wake"),
             sends_heartbeats: AtomicBool::new(false),
             heartbeat_warnings: HeartbeatLog::new(),
             unstopped_job: OnceLock::new(),
+            log_limit,
         }
     }
 }

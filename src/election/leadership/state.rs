@@ -124,6 +124,8 @@ pub(super) struct ElectorState {
     pub(super) is_in_run: bool,
     /// Why the last term ended, if it did so during such a run.
     pub(super) run_interrupted_by: Option<Reason>,
+    /// The token of the last term whose end the driver has logged, with its cause.
+    logged_end: Option<u64>,
     pub(super) guards: Guards,
     /// Until when the lease keeps other instances from leading, less the safety margin.
     lease_until: Option<Instant>,
@@ -880,6 +882,31 @@ impl SharedState {
     /// Whether a guard holds the release back now.
     pub(crate) fn is_guarded(&self) -> bool {
         self.lock().guards.is_release_held()
+    }
+}
+
+/// The user's code that handles the end of a term may exit, so the log gets the reason first.
+impl Leadership {
+    /// Waits briefly until the logger has the reason why this term has ended. The end takes effect before the driver logs
+    /// it, so this first waits for the driver.
+    pub(crate) fn wait_until_end_is_logged(&self) {
+        let Some(common) = self.shared.common().filter(|_| log::is_on()) else { return };
+        let until = Instant::now() + common.log_limit;
+
+        let mut state = self.shared.lock();
+        while state.logged_end < Some(self.token) && state.outcome.is_none() && Instant::now() < until {
+            state = self.shared.wait_for_change(state, until.time_left());
+        }
+        drop(state);
+        log::wait_for_reasons(until.time_left());
+    }
+}
+
+impl SharedState {
+    /// Notes that the driver has queued all messages about the end of this term.
+    pub(crate) fn set_end_logged(&self, token: u64) {
+        self.lock().logged_end = Some(token);
+        self.changed.notify_all();
     }
 }
 

@@ -30,7 +30,7 @@ use self::queue::{Call, CallQueue, TermCall};
 use self::rules::{CallbackRules, CallbackWait};
 use super::commands::Command;
 use super::work::clean_up::CleanUp;
-use crate::base::{Instant, caught};
+use crate::base::{Instant, caught, log};
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Timing};
 
@@ -143,6 +143,7 @@ impl CallbackThread<'_> {
     fn call_on_promote(&mut self, term: &TermCall) {
         let Some(on_promote) = &mut self.callbacks.on_promote else { return };
         let TermCall { election, leadership, .. } = term;
+        log::wait_for_reasons(self.queue.rules.timing.log_limit());
 
         // If the `heartbeat` option is set, the job must give signs of life. It cannot while it is starting, so this call
         // gets the grace period before silence counts.
@@ -160,6 +161,7 @@ impl CallbackThread<'_> {
     /// the grace period, and `health()` fails.
     fn call_on_demote(&mut self, term: &TermCall, demotion: Demotion, clean_up: &CleanUp) {
         let Some(on_demote) = &mut self.callbacks.on_demote else { return };
+        term.leadership.wait_until_end_is_logged();
         let ended_at = demotion.at;
         let is_awaited = self.queue.rules.is_awaited();
 

@@ -56,8 +56,9 @@ fn spawn_callbacks(
     callback_threads: CallbackThreads,
 ) -> Result<(), Error> {
     let CallbackThreads { event_threads, closures } = callback_threads;
+    let log_limit = instance.elector.log_limit();
     for EventThread { name, callbacks, events } in event_threads {
-        threads.spawn(name, move || callbacks.run(&events))?;
+        threads.spawn(name, move || callbacks.run(&events, log_limit))?;
     }
 
     let run_keys = closures.keys;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
 
 use crate::base::log::{self, WarningLimit};
-use crate::base::{Instant, caught, locked};
+use crate::base::{Instant, caught, defer_on_this_thread, locked};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Measurement;
 
@@ -59,9 +59,10 @@ impl EventCallbacks {
     }
 
     /// Calls the callbacks until the queue is closed and empty.
-    pub(crate) fn run(mut self, events: &Receiver<CallbackEvent>) {
+    pub(crate) fn run(mut self, events: &Receiver<CallbackEvent>, log_limit: Duration) {
         let mut panics = WarningLimit::new(WARNING_PAUSE);
         for event in events {
+            log::wait_for_reasons(log_limit);
             let call = || match &event {
                 CallbackEvent::Error(error) => self.error.iter_mut().for_each(|callback| callback(error)),
                 CallbackEvent::LongQueue(found) => {
@@ -86,6 +87,8 @@ pub(crate) struct CallbackQueue {
     senders: Arc<Mutex<Option<CallbackSenders>>>,
     dropped: Arc<AtomicU64>,
     warnings: Arc<Mutex<WarningLimit<WarningKey>>>,
+    /// Limits [`announce`](Self::announce), for each task's name.
+    announcements: Arc<Mutex<WarningLimit<Option<Arc<str>>>>>,
 }
 
 struct CallbackSenders {
@@ -104,7 +107,9 @@ impl CallbackQueue {
         let (sender, receiver) = bounded(MAX_WAITING);
         let warnings = Arc::new(Mutex::new(WarningLimit::new(WARNING_PAUSE)));
         let senders = CallbackSenders { errors: sender.clone(), measurements: sender };
-        (Self { senders: Arc::new(Mutex::new(Some(senders))), dropped: Arc::default(), warnings }, receiver)
+        let senders = Arc::new(Mutex::new(Some(senders)));
+        let announcements = Arc::new(Mutex::new(WarningLimit::new(WARNING_PAUSE)));
+        (Self { senders, dropped: Arc::default(), warnings, announcements }, receiver)
     }
 
     /// Sends all further measurements to a new channel.
@@ -134,6 +139,15 @@ impl CallbackQueue {
             }
         }
         self.send(CallbackEvent::Error(error));
+    }
+
+    /// Logs the error of a task that is given up, before the callback of this name gets it and perhaps exits. The message
+    /// about the outcome would come too late for that.
+    pub(crate) fn announce(&self, task: Option<&Arc<str>>, error: &Error, callback: &str) {
+        // A blocked logger must not keep the callback from being called.
+        let _defers = defer_on_this_thread();
+        let warning = locked(&self.announcements).count(task.cloned(), Instant::now());
+        log::repeated!(warning, format_args!("calling {callback}: {error}"));
     }
 
     /// Adds an event, without waiting.

@@ -10,6 +10,7 @@ pub mod gate;
 pub mod history;
 pub mod procfs;
 pub mod scripts;
+pub mod slow_log;
 pub mod stalls;
 pub mod warnings;
 

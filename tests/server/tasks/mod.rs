@@ -17,6 +17,7 @@ mod deploys;
 mod distance;
 mod durable;
 pub(crate) mod endings;
+mod exiting;
 mod expiry;
 mod failovers;
 mod failures;

@@ -3,8 +3,9 @@
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::time::Duration;
 
-use crate::base::{caught, locked};
+use crate::base::{caught, locked, log};
 use crate::election::model::{Error, Group, Leader};
 use crate::election::runtime::handle::ElectionHandle;
 use crate::election::runtime::warnings::{Topic, Warnings};
@@ -29,8 +30,9 @@ impl ReportCallbacks {
     }
 
     /// Calls the callbacks until `reports` is closed and empty.
-    pub(crate) fn run(mut self, group: &Group, reports: &Reports, warnings: &Warnings) {
+    pub(crate) fn run(mut self, group: &Group, reports: &Reports, warnings: &Warnings, log_limit: Duration) {
         while let Some(report) = reports.pop() {
+            log::wait_for_reasons(log_limit);
             match report {
                 QueuedReport::Error(election, error) => self.call_on_error(election, error, group, warnings),
                 QueuedReport::NewLeader(election, leader) => self.call_on_new_leader(&election, leader),

@@ -454,6 +454,13 @@ impl Drop for Election {
             return;
         }
 
+        // This comes first, since the user's code may exit when it learns of the crash.
+        if self.stage == ElectionStage::Running {
+            log::error!(
+                "group {:?}: a thread of the elector has panicked, so this instance never leads again",
+                self.group().name()
+            );
+        }
         // This changes nothing for a stopped election, because `end_elector` keeps the first outcome.
         self.shared.end_elector(Err(Error::crashed()));
         // A crash during a term still owes the user an `on_demote`, which may be what stops the job.
@@ -461,12 +468,6 @@ impl Drop for Election {
             let at = Instant::now();
             let clean_up = Arc::new(CleanUp::begin(token, Reason::Lost, at, self.timing));
             self.queue_on_demote(Demotion { token, reason: Reason::Lost, at, deadline: at }, clean_up);
-        }
-        if self.stage == ElectionStage::Running {
-            log::error!(
-                "group {:?}: a thread of the elector has panicked, so this instance never leads again",
-                self.group().name()
-            );
         }
     }
 }

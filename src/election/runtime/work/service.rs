@@ -37,6 +37,7 @@ where
         leadership.with_heartbeat(|heartbeat| heartbeat.progress());
 
         leadership.wait_until_ended();
+        leadership.wait_until_end_is_logged();
         // If `stop` panics, the service may still be running. `stop_job` records that for the health check.
         let stopped = leadership.stop_job("the service's stop", || stop(service));
         stopped.into_work_result(&leadership)

@@ -298,6 +298,7 @@ fn abandon(task: &HeldTask<'_>, error: Error) {
 fn call_failed_task_callback(task: &HeldTask<'_>, error: &Error) -> Option<bool> {
     let instance = task.instance;
     let callback = instance.failed_task_callback.as_ref()?;
+    log_before_callback(task, error, "on_failed_task");
     let failed = failed_task(task, error);
     let result = instance.health.call(|| callback(&failed).map_err(|error| TextError::new(&*error)));
 
@@ -317,11 +318,19 @@ fn call_dead_letter_callback(task: &HeldTask<'_>, error: &Error) {
     let instance = task.instance;
     let Some(callback) = &instance.hooks.dead_letter else { return };
 
+    log_before_callback(task, error, "on_dead_letter");
     let failed = failed_task(task, error);
     if let Err(panic) = instance.health.call(|| callback(&failed)) {
         let what = format!("on_dead_letter panicked for {} in queue {:?}: {panic}", failed.id, failed.queue);
         instance.callbacks.report(Error::new(ErrorKind::Panicked, what));
     }
+}
+
+/// The callback of this name may exit, so the log gets the task's error first.
+fn log_before_callback(task: &HeldTask<'_>, error: &Error, callback: &str) {
+    let name = task.handler.map(|handler| handler.task.name());
+    task.instance.callbacks.announce(name, error, callback);
+    log::wait_for_reasons(task.instance.elector.log_limit());
 }
 
 /// The task as the user's callbacks see it.

@@ -29,6 +29,7 @@ impl Election {
     pub(super) fn apply(&mut self, decision: MachineDecision, requests: &mut Vec<IoRequest>) -> Vec<Input> {
         let MachineDecision { decided_at, is_guarded, effects } = decision;
         let mut inputs = Vec::new();
+        let mut ended_term = None;
         for effect in effects {
             match effect {
                 // The store.
@@ -46,6 +47,7 @@ impl Election {
                 Effect::Demoted { token, reason } => {
                     requests.extend(self.record_failure(token, reason));
                     inputs.extend(self.demote(token, reason, decided_at, is_guarded));
+                    ended_term = Some(token);
                 }
                 Effect::ReleaseFinished { unreleased } => self.finish_release(unreleased, is_guarded),
                 Effect::LeaderChanged(leader) => self.change_leader(leader),
@@ -67,6 +69,12 @@ impl Election {
                 Effect::LeaderBelowFloor { token, floor } => self.log_leader_below_floor(token, floor),
                 Effect::TokenFarAhead { token, by } => self.log_token_far_ahead(token, by),
             }
+        }
+
+        // This comes last, since the store's error that has caused a demotion follows that demotion.
+        if let Some(token) = ended_term {
+            log::mark_as_reason();
+            self.shared.set_end_logged(token);
         }
         inputs
     }
