@@ -3,6 +3,7 @@
 
 mod abridge;
 mod backoff;
+mod blocking;
 mod causes;
 mod clock;
 mod deferred;
@@ -25,6 +26,7 @@ mod time;
 
 pub(crate) use abridge::{MAX_MESSAGE_CHARS, abridged};
 pub(crate) use backoff::Backoff;
+pub(crate) use blocking::{BlockingCalls, CallStage};
 pub(crate) use causes::with_causes;
 pub use clock::Instant;
 #[cfg(all(test, loom))]
@@ -38,7 +40,7 @@ pub(crate) use fork::PerProcess;
 pub(crate) use fork::in_one_process;
 #[cfg(test)]
 pub(crate) use fork::pretend_to_be_forked;
-pub(crate) use interrupt::{CallOwner, interruptible};
+pub(crate) use interrupt::CallOwner;
 pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;

@@ -2,6 +2,7 @@
 
 mod clean_ups;
 mod heartbeat;
+mod interruptible;
 mod order;
 mod recovery;
 mod services;

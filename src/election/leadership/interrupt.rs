@@ -1,12 +1,13 @@
 //! Ends a blocking call with its term.
 
 use std::io;
+use std::sync::Once;
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
 
 use super::Leadership;
-use crate::base::{CallOwner, interruptible, log};
+use crate::base::{CallOwner, log};
 use crate::election::model::{Error, Group};
 
 /// # Blocking calls
@@ -115,7 +116,11 @@ impl Leadership {
         call: impl FnOnce() -> Result<T, E>,
         interrupt: impl FnMut() + Send,
     ) -> Result<Result<T, E>, Error> {
-        interruptible(self, call, interrupt)
+        let (first, mut interrupt) = (Once::new(), interrupt);
+        self.shared.blocking_calls(self.token).run(self, call, move || {
+            first.call_once(|| self.wait_until_end_is_logged());
+            interrupt();
+        })
     }
 }
 

@@ -27,9 +27,7 @@ use loom::sync::{Condvar, Mutex, MutexGuard};
 
 use super::heartbeat::{Heartbeat, HeartbeatWarning};
 use super::{CommonState, Leadership};
-use crate::base::Instant;
-use crate::base::caught;
-use crate::base::log;
+use crate::base::{BlockingCalls, CallStage, Instant, caught, log};
 use crate::election::model::{
     Answer, Error, ErrorKind, Group, InstanceId, LeaseOperation, Measurements, Reason, Role, Status,
 };
@@ -124,6 +122,8 @@ pub(super) struct ElectorState {
     pub(super) is_in_run: bool,
     /// Why the last term ended, if it did so during such a run.
     pub(super) run_interrupted_by: Option<Reason>,
+    /// The calls of `interruptible` in the present term, or in the last one.
+    blocking_calls: Arc<BlockingCalls>,
     /// The token of the last term whose end the driver has logged, with its cause.
     logged_end: Option<u64>,
     pub(super) guards: Guards,
@@ -222,6 +222,7 @@ impl ElectorState {
         self.lease_until = Some(term.deadline);
         self.guards.covers_job = false;
         self.run_interrupted_by = None;
+        self.blocking_calls = Arc::default();
         self.term = Some(term);
     }
 
@@ -266,7 +267,8 @@ impl ElectorState {
             return Err(Error::clean_up_unfinished(token));
         }
         let is_guarded = self.guards.count > 0;
-        Err(self.with_advice_for_run(Error::overrun(token, ended_at.elapsed(), is_guarded)))
+        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded, self.blocking_calls.stage());
+        Err(self.with_advice_for_run(overrun))
     }
 
     /// Adds advice to an overrun's error, if one failed renewal ended the term during a run of `every`. A retry of that
@@ -903,6 +905,17 @@ impl Leadership {
 }
 
 impl SharedState {
+    /// The list for a call of `interruptible` in this term. Nobody reads the list of a term that has a successor.
+    pub(super) fn blocking_calls(&self, token: u64) -> Arc<BlockingCalls> {
+        let state = self.lock();
+        if state.last_token == Some(token) { Arc::clone(&state.blocking_calls) } else { Arc::default() }
+    }
+
+    /// How far the latest term's call of `interruptible` has come, if it is in one.
+    pub(crate) fn call_stage(&self) -> Option<CallStage> {
+        self.lock().blocking_calls.stage()
+    }
+
     /// Notes that the driver has queued all messages about the end of this term.
     pub(crate) fn set_end_logged(&self, token: u64) {
         self.lock().logged_end = Some(token);

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cause::Cause;
 
-use crate::base::{MAX_MESSAGE_CHARS, abridged, with_causes};
+use crate::base::{CallStage, MAX_MESSAGE_CHARS, abridged, with_causes};
 use crate::redis::{CallError, ErrorClass, ErrorCode};
 
 /// What leader work returns. The `?` operator converts any error that is `Send` and `Sync`, an `anyhow::Error` or a string.
@@ -216,6 +216,12 @@ impl Error {
         }
     }
 
+    /// Adds what holds a late job up, if it is in `interruptible`.
+    pub(crate) fn with_call_stage(self, call: Option<CallStage>) -> Self {
+        let Some(call) = call else { return self };
+        Self { message: format!("{}; {}", self.message, call.explanation()).into(), ..self }
+    }
+
     /// Sets the source, and appends its text to the message now, so that showing the error later runs no user code.
     fn with_cause(self, cause: Cause) -> Self {
         Self {
@@ -355,6 +361,16 @@ impl Error {
         Self::new(ErrorKind::Failed, message)
     }
 
+    /// The job has missed its heartbeat while it waited in `interruptible`.
+    pub(crate) fn silent_in_call(max_silence: Duration) -> Self {
+        let message = format!(
+            "the leader work hangs or is idle in interruptible(): it has not called alive() within its heartbeat of \
+             {max_silence:?}, and waiting there is no sign of life; if the job can be idle for that long, give the call \
+             a shorter timeout and call alive() after it, or raise heartbeat"
+        );
+        Self::new(ErrorKind::Failed, message)
+    }
+
     pub(crate) fn guard_panicked() -> Self {
         Self::new(ErrorKind::Panicked, "the leader work panicked while it held a release guard")
     }
@@ -470,19 +486,24 @@ impl Error {
 
     /// A job has outlived its grace period, and its term ended `since_end` ago. `is_guarded` says that the job holds a
     /// release guard. Otherwise it is the leader work.
-    pub(crate) fn overrun(token: u64, since_end: Duration, is_guarded: bool) -> Self {
+    pub(crate) fn overrun(
+        token: u64,
+        since_end: Duration,
+        is_guarded: bool,
+        call: Option<CallStage>,
+    ) -> Self {
+        let advice = call
+            .map_or("Leadership::interruptible ends a blocking call with its term", CallStage::explanation);
         let message = match is_guarded {
             true => format!(
                 "a callback or release guard under token {token}, or a job that it has spawned, has not finished {since_end:.1?} after its term ended; \
                  this instance does not contend until it does, and the job may run twice; \
-                 restart this process if it hangs, or raise grace_period if the clean-up needs more time; \
-                 Leadership::interruptible ends a blocking call with its term",
+                 restart this process if it hangs, or raise grace_period if the clean-up needs more time; {advice}",
             ),
             false => format!(
                 "the leader work under token {token} still runs {since_end:.1?} after its term ended; \
                  this instance does not contend until it returns, and the job may run twice; \
-                 restart this process if it hangs, or raise grace_period if the clean-up needs more time; \
-                 Leadership::interruptible ends a blocking call with its term",
+                 restart this process if it hangs, or raise grace_period if the clean-up needs more time; {advice}",
             ),
         };
         Self::new(ErrorKind::Overrun, message)

@@ -223,7 +223,13 @@ impl Stopper {
             callback_queue.log_unfinished();
         }
 
-        let error = Error::threads_left(self.runtime.group.name(), still_running, cause);
+        let call = match &cause {
+            // That error has described the call already.
+            Some(cause) if cause.kind() == ErrorKind::Overrun => None,
+            _ => self.runtime.elections().values().filter_map(|election| election.shared.call_stage()).max(),
+        };
+        let error =
+            Error::threads_left(self.runtime.group.name(), still_running, cause).with_call_stage(call);
         // The driver itself may be stuck, so end the terms from here: `is_leader()` must be false after `stop()`.
         for election in self.runtime.elections().values() {
             election.shared.end_elector(Err(error.clone()));

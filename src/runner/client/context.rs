@@ -9,7 +9,7 @@ use crossbeam_channel::Receiver;
 
 use super::handle::Client;
 use super::test_queue::TestRun;
-use crate::base::{CallOwner, Instant, from_unix_ms, interruptible, locked, log};
+use crate::base::{CallOwner, Instant, from_unix_ms, locked, log};
 use crate::election::Elector;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Effects;
@@ -394,7 +394,7 @@ impl Context {
         call: impl FnOnce() -> Result<T, E>,
         interrupt: impl FnMut() + Send,
     ) -> Result<Result<T, E>, Error> {
-        interruptible(self, call, interrupt)
+        self.run().blocking_calls().run(self, call, interrupt)
     }
 
     pub(crate) fn workflow(&self) -> MutexGuard<'_, RunWorkflow> {

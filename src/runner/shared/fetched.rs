@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use super::progress::ProgressTracker;
-use crate::base::{Instant, locked, millis};
+use crate::base::{BlockingCalls, CallStage, Instant, locked, millis};
 use crate::redis::Generation;
 use crate::runner::model::{Entry, ReturnedEntry};
 use crate::runner::threads::StopSignal;
@@ -78,6 +78,8 @@ pub(crate) struct TaskRun {
     end: OnceLock<Box<StopSignal>>,
     /// Most tasks report no progress.
     progress: OnceLock<Box<Mutex<ProgressTracker>>>,
+    /// Most tasks do not use `interruptible`.
+    blocking_calls: OnceLock<Box<BlockingCalls>>,
     /// The task has returned.
     has_ended: AtomicBool,
     /// It was reported that the task runs on although it should end.
@@ -93,6 +95,7 @@ impl TaskRun {
             could_expire: false,
             end: OnceLock::new(),
             progress: OnceLock::new(),
+            blocking_calls: OnceLock::new(),
             has_ended: AtomicBool::new(false),
             is_reported: AtomicBool::new(false),
         }
@@ -106,6 +109,15 @@ impl TaskRun {
     /// Set soon after the task should end.
     pub(crate) fn end(&self) -> &StopSignal {
         self.end.get_or_init(Box::default)
+    }
+
+    pub(crate) fn blocking_calls(&self) -> &BlockingCalls {
+        self.blocking_calls.get_or_init(Box::default)
+    }
+
+    /// How far the task's call of `interruptible` has come, if it is in one.
+    pub(crate) fn call_stage(&self) -> Option<CallStage> {
+        self.blocking_calls.get()?.stage()
     }
 
     pub(crate) fn progress(&self) -> MutexGuard<'_, ProgressTracker> {

@@ -46,10 +46,17 @@ impl TaskRunner {
             return Ok(());
         }
         let what = format!(
-            "every worker is hung, for example in {}; restart the process, or raise the timeout or hung_after if this is expected",
+            "every worker is hung, for example in {}; restart the process, or raise the timeout or hung_after if this is expected{}",
             example.as_deref().unwrap_or("on_failed_task or on_dead_letter"),
+            self.explain_blocking_calls(),
         );
         Err(Error::new(ErrorKind::Overrun, what))
+    }
+
+    /// The end of a message about tasks that still run. It is empty unless one of them is in `interruptible`.
+    pub(super) fn explain_blocking_calls(&self) -> String {
+        let stage = self.instance.running().filter_map(|(_, fetched)| fetched.run()?.call_stage()).max();
+        stage.map(|stage| format!("; {}", stage.explanation())).unwrap_or_default()
     }
 
     pub(super) fn hung_workers(&self) -> HungWorkers {

@@ -173,7 +173,9 @@ impl TaskRunner {
                 // They run no task, and end as soon as the system lets them.
                 running = pool.join(&GracePeriod::of(settings.call_limit));
             }
-            errors.extend(overrun(running, pool.busy(), is_worker, waited));
+            if let Some(error) = overrun(running, pool.busy(), is_worker, waited) {
+                errors.push(Error::new(error.kind(), format!("{error}{}", self.explain_blocking_calls())));
+            }
             errors.extend(self.store_outcomes(&periods.grace));
             errors.extend(returned.err());
         };

@@ -119,3 +119,25 @@ fn other_workers_take_the_place_of_tasks_that_ignore_their_end_and_these_run_onl
     assert_eq!((fixture.errors(ErrorKind::Overrun).len(), runs.len()), (4, 0), "none runs twice");
     runner.stop(CAP).expect("it stops");
 }
+
+#[test]
+#[ignore = "slow"]
+fn the_messages_about_a_task_that_ignores_its_interrupt_say_that_the_call_still_blocks() {
+    const STILL_BLOCKS: &str = "the interrupt of interruptible() has run, and the call still blocks";
+    let fixture = QueueFixture::new("deaf");
+    let (_unblock, blocked) = unbounded::<()>();
+    let deaf =
+        move |context: &Context, (): ()| context.interruptible(|| blocked.recv_timeout(CAP), || ()).map(drop);
+    // The call must begin within this timeout, also on a busy machine.
+    let task = Task::new("deaf").timeout(MS(1000));
+    let runner = fixture.builder().workers(1).task(task, deaf).start().expect("it starts");
+    // The second task occupies the worker that replaces the first, so that `health()` fails.
+    (0..2).for_each(|_| _ = runner.dispatch("deaf", &()).expect("it is dispatched"));
+
+    let reported = fixture.wait_for_error(ErrorKind::Overrun, STILL_BLOCKS);
+    assert!(!reported.contains("around a blocking call"), "{reported}");
+    wait_until(|| runner.health().is_err_and(|error| error.to_string().contains(STILL_BLOCKS)));
+    let error = runner.stop(Duration::ZERO).expect_err("the tasks still run");
+    assert_eq!(error.kind(), ErrorKind::Overrun);
+    assert!(error.to_string().contains(STILL_BLOCKS), "{error}");
+}

@@ -188,7 +188,8 @@ impl RunningCall {
     /// The error for `health()`, if this call is an overrun.
     pub(super) fn overrun_error(&self) -> Option<Error> {
         let term = self.overrun?;
-        Some(Error::callback_stuck(self.callback.name(), term.token, term.ended_at.elapsed()))
+        let error = Error::callback_stuck(self.callback.name(), term.token, term.ended_at.elapsed());
+        Some(error.with_call_stage(self.term.election.shared.call_stage()))
     }
 
     /// Marks this call as an overrun once it has held up the clean-up of `term` beyond the grace period. The delay is

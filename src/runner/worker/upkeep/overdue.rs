@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::base::Instant;
+use crate::base::{CallStage, Instant};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::fetched::{FetchedEntry, TaskRun};
 use crate::runner::worker::instance::Instance;
@@ -66,9 +66,12 @@ fn report_overdue(
         (None, Some(timeout)) => format!("its timeout is {timeout:?}"),
         _ => "it was cancelled".to_owned(),
     };
+    let advice = run.call_stage().map_or(
+        "let it use context.sleep() or is_cancelled(), or interruptible() around a blocking call",
+        CallStage::explanation,
+    );
     let what = format!(
-        "{} still runs after {} s, although {why}; another worker takes its place until it \
-         returns; let it use context.sleep() or is_cancelled(), or interruptible() around a blocking call",
+        "{} still runs after {} s, although {why}; another worker takes its place until it returns; {advice}",
         fetched.describe(&run.task, &queue.store.name),
         now.saturating_duration_since(run.began).as_secs(),
     );

@@ -24,6 +24,15 @@ use crate::election::runtime::work::WorkStart;
 use crate::election::runtime::work::clean_up::{CleanUp, LeaseEnd};
 use crate::redis::shortened;
 
+/// Why a term ends.
+#[derive(Clone, Copy)]
+struct TermEnd {
+    token: u64,
+    reason: Reason,
+    /// Whether the job was waiting in `interruptible`.
+    is_in_call: bool,
+}
+
 impl Election {
     /// Carries out the machine's effects in order. Returns the inputs that result from them.
     pub(super) fn apply(&mut self, decision: MachineDecision, requests: &mut Vec<IoRequest>) -> Vec<Input> {
@@ -45,8 +54,11 @@ impl Election {
                     inputs.extend(self.extend_term(sent_at, deadline, left));
                 }
                 Effect::Demoted { token, reason } => {
-                    requests.extend(self.record_failure(token, reason));
-                    inputs.extend(self.demote(token, reason, decided_at, is_guarded));
+                    // Read first, since the demotion interrupts the call.
+                    let is_in_call = self.shared.call_stage().is_some();
+                    let end = TermEnd { token, reason, is_in_call };
+                    requests.extend(self.record_failure(end));
+                    inputs.extend(self.demote(end, decided_at, is_guarded));
                     ended_term = Some(token);
                 }
                 Effect::ReleaseFinished { unreleased } => self.finish_release(unreleased, is_guarded),
@@ -121,12 +133,15 @@ impl Election {
     /// hang is also reported to the user here. Returns `None` if the term ends for another reason.
     ///
     /// The release cannot carry this record, because no release is sent while a job hangs.
-    fn record_failure(&mut self, token: u64, reason: Reason) -> Option<IoRequest> {
+    fn record_failure(&mut self, end: TermEnd) -> Option<IoRequest> {
+        let TermEnd { token, reason, is_in_call } = end;
         // `report_failed_job` also stores the error in `self.term`, where `take_failure` finds it. A failed job's error
         // is there already, but a job that hangs has reported none.
         let hangs = reason == Reason::Silent;
         if hangs && let Some(max_silence) = self.timing.max_silence {
-            self.report_failed_job(token, Error::silent(max_silence));
+            let error =
+                if is_in_call { Error::silent_in_call(max_silence) } else { Error::silent(max_silence) };
+            self.report_failed_job(token, error);
         }
 
         let error = self.term.take_failure()?;
@@ -233,7 +248,8 @@ impl Election {
     ///
     /// The job's clean-up counts from `decided_at`. Returns `Input::Tick` if the callbacks skip this term, so that the
     /// machine stops waiting for them.
-    fn demote(&mut self, token: u64, reason: Reason, decided_at: Instant, is_guarded: bool) -> Option<Input> {
+    fn demote(&mut self, end: TermEnd, decided_at: Instant, is_guarded: bool) -> Option<Input> {
+        let TermEnd { token, reason, .. } = end;
         // The user never heard of a term that was won after `stop()` had returned, so it gets no demotion either.
         if !self.term.is_promoted_with(token) {
             return None;
@@ -245,7 +261,7 @@ impl Election {
 
         let demotion = self.end_shared_term(token, reason);
         self.events.send(&Event::Demoted(demotion.clone()));
-        self.log_demotion(token, reason);
+        self.log_demotion(end);
 
         // The store no longer has our lease, so a warning of a late clean-up must name that as the cause.
         if reason == Reason::Lost {
@@ -267,9 +283,12 @@ impl Election {
     }
 
     /// Logs a demotion, as a warning if nobody asked for it.
-    fn log_demotion(&self, token: u64, reason: Reason) {
+    fn log_demotion(&self, end: TermEnd) {
+        let TermEnd { token, reason, is_in_call } = end;
         let group = self.handle.group.name();
-        let message = format!("demoted, token {token}: {reason}");
+        let or_idle =
+            if reason == Reason::Silent && is_in_call { " or is idle in interruptible()" } else { "" };
+        let message = format!("demoted, token {token}: {reason}{or_idle}");
         match reason {
             Reason::SteppedDown | Reason::Resigned | Reason::Stopped => {
                 log::info!("group {group:?}: {message}");
@@ -318,7 +337,9 @@ impl Election {
                     (true, true) => Some(UnfinishedJob::Guarded),
                     (true, false) => Some(UnfinishedJob::LeaderWork),
                 };
-                Err(Error::unreleased(group, token, expires_at.time_left(), held_back_by, error))
+                let call = held_back_by.and(self.shared.call_stage());
+                Err(Error::unreleased(group, token, expires_at.time_left(), held_back_by, error)
+                    .with_call_stage(call))
             }
         };
         if let Err(error) = &outcome {
@@ -379,7 +400,7 @@ impl Election {
         }
 
         self.shared.update_status(|status| status.overrun = Some((token, ended_at)));
-        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded);
+        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded, self.shared.call_stage());
         // If one failed renewal has interrupted a run of the periodic job (`every`), a retry might have let it finish.
         // The advice names the setting for that.
         let overrun = self.shared.with_advice_for_run(overrun);
