@@ -4,7 +4,7 @@ use std::time::Duration;
 use std::{process, thread};
 
 use crossbeam_channel::{Receiver, unbounded};
-use harness::electors::{LONG, MS, leads, steady};
+use harness::electors::{LONG, follows, leads, steady};
 use harness::fleet::{child_arguments, child_command, this_test};
 use harness::{CAP, Process, in_own_process, slow_log};
 use taskrunner::election::{Builder, Leadership, MemoryStore, Shards, WorkResult};
@@ -100,9 +100,12 @@ fn on_promote_follows_the_warnings_before_it() {
     in_own_process(|| {
         slow_log::install();
         let (exit, logs) = exit();
-        let builder = builder(&MemoryStore::new()).wait(10 * MS).lead(fail);
-        let _elector = builder.on_promote(move |_| exit()).start().expect("it starts");
-        logs.recv_timeout(CAP).expect("the first term begins");
+        let store = MemoryStore::new();
+        let leader = builder(&store).start().expect("it starts");
+        let leadership = leads(&leader);
+        let standby = builder(&store).on_promote(move |_| exit()).start().expect("it starts");
+        follows(&standby);
+        leadership.fail(ERROR);
         assert_logged(&logs, ERROR);
     });
 }

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, OnceLock};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crossbeam_channel::unbounded;
 use harness::electors::{
@@ -198,6 +198,26 @@ fn a_blocked_logger_delays_no_renewal_demotion_error_or_stop() {
         drop(dropped);
         drop(blocked);
         assert_eq!(level_of("promoted, token"), Level::Info, "the messages have waited");
+    });
+}
+
+#[test]
+fn callbacks_do_not_keep_waiting_for_a_blocked_logger() {
+    in_own_process(|| {
+        log::set_logger(&BLOCKING).expect("the process has no other logger");
+        log::set_max_level(LevelFilter::Info);
+        let _blocked = BLOCKING.0.lock().expect("no panic");
+        let (demoted, demotions) = unbounded();
+        // With this margin, a callback may wait for a second. If each did, the terms would take twice the limit.
+        let builder = steady(&MemoryStore::new()).ttl(LONG).safety_margin(Duration::from_secs(10));
+        let elector = builder.on_demote(move |_| _ = demoted.send(())).start().expect("it starts");
+        let limit = Instant::now() + CAP;
+        for _ in 0..2 * CAP.as_secs() {
+            leads(&elector);
+            elector.step_down(Duration::ZERO).expect("the memory store answers");
+            demotions.recv_timeout(CAP).expect("on_demote is called");
+            assert!(Instant::now() < limit, "each callback waits for the logger");
+        }
     });
 }
 

@@ -9,13 +9,17 @@ use harness::electors::{leads, long_lease};
 use harness::fleet::{child_arguments, child_command, this_test};
 use harness::{BULK_CAP, CAP, Process, Server, in_own_process, tools};
 use taskrunner::election::Fence;
-use taskrunner::runner::Client;
+use taskrunner::runner::{Client, Task};
 
 /// How many tasks [`use_client`] dispatches at once.
 const TASKS: u64 = 1;
 
 fn client(url: &str) -> Client {
-    Client::builder(url, "guest").call_limit(CAP).connect().expect("it connects")
+    Client::builder(url, "guest")
+        .task(Task::<()>::new("note"))
+        .call_limit(CAP)
+        .connect()
+        .expect("it connects")
 }
 
 fn use_client(client: &Client) {

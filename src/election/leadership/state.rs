@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::panic::RefUnwindSafe;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, PoisonError, Weak};
 #[cfg(not(loom))]
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::task::Waker;
@@ -122,8 +122,8 @@ pub(super) struct ElectorState {
     pub(super) is_in_run: bool,
     /// Why the last term ended, if it did so during such a run.
     pub(super) run_interrupted_by: Option<Reason>,
-    /// The calls of `interruptible` in the present term, or in the last one.
-    blocking_calls: Arc<BlockingCalls>,
+    /// The calls of `interruptible` by their term's token. A stuck callback's call can outlast several terms.
+    blocking_calls: BTreeMap<u64, Weak<BlockingCalls>>,
     /// The token of the last term whose end the driver has logged, with its cause.
     logged_end: Option<u64>,
     pub(super) guards: Guards,
@@ -222,7 +222,6 @@ impl ElectorState {
         self.lease_until = Some(term.deadline);
         self.guards.covers_job = false;
         self.run_interrupted_by = None;
-        self.blocking_calls = Arc::default();
         self.term = Some(term);
     }
 
@@ -267,7 +266,7 @@ impl ElectorState {
             return Err(Error::clean_up_unfinished(token));
         }
         let is_guarded = self.guards.count > 0;
-        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded, self.blocking_calls.stage());
+        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded, self.call_stage(token));
         Err(self.with_advice_for_run(overrun))
     }
 
@@ -905,21 +904,38 @@ impl Leadership {
 }
 
 impl SharedState {
-    /// The list for a call of `interruptible` in this term. Nobody reads the list of a term that has a successor.
-    pub(super) fn blocking_calls(&self, token: u64) -> Arc<BlockingCalls> {
-        let state = self.lock();
-        if state.last_token == Some(token) { Arc::clone(&state.blocking_calls) } else { Arc::default() }
-    }
-
-    /// How far the latest term's call of `interruptible` has come, if it is in one.
-    pub(crate) fn call_stage(&self) -> Option<CallStage> {
-        self.lock().blocking_calls.stage()
-    }
-
     /// Notes that the driver has queued all messages about the end of this term.
     pub(crate) fn set_end_logged(&self, token: u64) {
         self.lock().logged_end = Some(token);
         self.changed.notify_all();
+    }
+}
+
+/// The calls that wait in `interruptible`.
+impl SharedState {
+    /// The list for a call in this term. It exists for as long as a call holds it.
+    pub(super) fn blocking_calls(&self, token: u64) -> Arc<BlockingCalls> {
+        let lists = &mut self.lock().blocking_calls;
+        lists.retain(|_, calls| calls.strong_count() > 0);
+        let calls = lists.get(&token).and_then(Weak::upgrade).unwrap_or_default();
+        lists.insert(token, Arc::downgrade(&calls));
+        calls
+    }
+
+    /// How far this term's call has come, if it has one.
+    pub(crate) fn call_stage(&self, token: u64) -> Option<CallStage> {
+        self.lock().call_stage(token)
+    }
+
+    /// The same for a call of any term.
+    pub(crate) fn any_call_stage(&self) -> Option<CallStage> {
+        self.lock().blocking_calls.values().filter_map(|calls| calls.upgrade()?.stage()).max()
+    }
+}
+
+impl ElectorState {
+    fn call_stage(&self, token: u64) -> Option<CallStage> {
+        self.blocking_calls.get(&token)?.upgrade()?.stage()
     }
 }
 

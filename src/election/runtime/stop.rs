@@ -226,7 +226,12 @@ impl Stopper {
         let call = match &cause {
             // That error has described the call already.
             Some(cause) if cause.kind() == ErrorKind::Overrun => None,
-            _ => self.runtime.elections().values().filter_map(|election| election.shared.call_stage()).max(),
+            _ => self
+                .runtime
+                .elections()
+                .values()
+                .filter_map(|election| election.shared.any_call_stage())
+                .max(),
         };
         let error =
             Error::threads_left(self.runtime.group.name(), still_running, cause).with_call_stage(call);

@@ -189,7 +189,7 @@ impl RunningCall {
     pub(super) fn overrun_error(&self) -> Option<Error> {
         let term = self.overrun?;
         let error = Error::callback_stuck(self.callback.name(), term.token, term.ended_at.elapsed());
-        Some(error.with_call_stage(self.term.election.shared.call_stage()))
+        Some(error.with_call_stage(self.term.election.shared.call_stage(self.term.leadership.token())))
     }
 
     /// Marks this call as an overrun once it has held up the clean-up of `term` beyond the grace period. The delay is

@@ -55,7 +55,7 @@ impl Election {
                 }
                 Effect::Demoted { token, reason } => {
                     // Read first, since the demotion interrupts the call.
-                    let is_in_call = self.shared.call_stage().is_some();
+                    let is_in_call = self.shared.call_stage(token).is_some();
                     let end = TermEnd { token, reason, is_in_call };
                     requests.extend(self.record_failure(end));
                     inputs.extend(self.demote(end, decided_at, is_guarded));
@@ -337,7 +337,7 @@ impl Election {
                     (true, true) => Some(UnfinishedJob::Guarded),
                     (true, false) => Some(UnfinishedJob::LeaderWork),
                 };
-                let call = held_back_by.and(self.shared.call_stage());
+                let call = held_back_by.and(token).and_then(|token| self.shared.call_stage(token));
                 Err(Error::unreleased(group, token, expires_at.time_left(), held_back_by, error)
                     .with_call_stage(call))
             }
@@ -400,7 +400,7 @@ impl Election {
         }
 
         self.shared.update_status(|status| status.overrun = Some((token, ended_at)));
-        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded, self.shared.call_stage());
+        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded, self.shared.call_stage(token));
         // If one failed renewal has interrupted a run of the periodic job (`every`), a retry might have let it finish.
         // The advice names the setting for that.
         let overrun = self.shared.with_advice_for_run(overrun);
