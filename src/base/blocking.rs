@@ -1,4 +1,5 @@
-//! Follows the calls that wait in `interruptible`, so that a message about their job can say what holds it up.
+//! Follows the calls that wait in `interruptible`, so that a message about their job can say what holds it
+//! up.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, Weak};

@@ -111,8 +111,8 @@ impl DeferredCalls {
         state.marked = state.pushed;
     }
 
-    /// Waits for the marked calls, but only until the oldest unfinished call is `limit` old. So a queue that is blocked or
-    /// far behind is not waited for, and the waits of many callers do not add up.
+    /// Waits for the marked calls, but only until the oldest unfinished call is `limit` old. So a queue that
+    /// is blocked or far behind is not waited for, and the waits of many callers do not add up.
     pub(crate) fn wait_for_marked(&self, limit: Duration) {
         let state = locked(self.state.get());
         let oldest = state.running_queued_at.or(state.waiting.front().map(|call| call.queued_at));

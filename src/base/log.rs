@@ -4,8 +4,9 @@
 //! process if it happened in a `drop` during another panic. And any logger blocks when its pipe is full. So use these
 //! macros instead of the crate's: a file that logs has `use crate::base::log;`.
 //!
-//! A callback may end the process, and with it the queued messages. So it first [waits](wait_for_reasons) for the *reasons*:
-//! warnings, errors, and whatever [`mark_as_reason`] adds. Other messages delay no callback, and so no handover.
+//! A callback may end the process, and with it the queued messages. So it first [waits](wait_for_reasons) for
+//! the *reasons*: warnings, errors, and whatever [`mark_as_reason`] adds. Other messages delay no callback,
+//! and so no handover.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -192,7 +193,8 @@ pub(crate) fn mark_as_reason() {
     MESSAGES.mark();
 }
 
-/// Waits until the logger has the reasons that are queued, but not for a logger that is already `limit` behind.
+/// Waits until the logger has the reasons that are queued, but not for a logger that is already `limit`
+/// behind.
 pub(crate) fn wait_for_reasons(limit: Duration) {
     if is_on() {
         MESSAGES.wait_for_marked(limit);

@@ -1,7 +1,7 @@
 //! Random numbers for code that may run on a user's thread.
 //!
-//! `rand::random` is only for our own threads. It panics in `atexit` and in the destructor of a thread-local, and a forked
-//! child draws the same numbers as its parent.
+//! `rand::random` is only for our own threads. It panics in `atexit` and in the destructor of a thread-local,
+//! and a forked child draws the same numbers as its parent.
 
 use std::cell::RefCell;
 use std::hash::{BuildHasher, RandomState};

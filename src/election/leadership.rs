@@ -392,7 +392,8 @@ impl Leadership {
 
         if was_valid {
             self.record_rejection(&cause);
-            // The message precedes the term's end, since a callback may exit then. A blocked logger must not delay that end.
+            // The message precedes the term's end, since a callback may exit then. A blocked logger must not
+            // delay that end.
             let _defers = self.shared.common().map(|_| defer_on_this_thread());
             let group = self.group().map_or("test", Group::name);
             log::warn!(

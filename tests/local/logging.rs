@@ -208,7 +208,8 @@ fn callbacks_do_not_keep_waiting_for_a_blocked_logger() {
         log::set_max_level(LevelFilter::Info);
         let _blocked = BLOCKING.0.lock().expect("no panic");
         let (demoted, demotions) = unbounded();
-        // With this margin, a callback may wait for a second. If each did, the terms would take twice the limit.
+        // With this margin, a callback may wait for a second. If each did, the terms would take twice the
+        // limit.
         let builder = steady(&MemoryStore::new()).ttl(LONG).safety_margin(Duration::from_secs(10));
         let elector = builder.on_demote(move |_| _ = demoted.send(())).start().expect("it starts");
         let limit = Instant::now() + CAP;

@@ -1,4 +1,5 @@
-//! The library works where a plain loop on the `redis` crate does: under Valgrind, and while a thread or the process ends.
+//! The library works where a plain loop on the `redis` crate does: under Valgrind, and while a thread or the
+//! process ends.
 
 use std::cell::RefCell;
 use std::process::{Command, Stdio};

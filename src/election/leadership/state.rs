@@ -888,8 +888,8 @@ impl SharedState {
 
 /// The user's code that handles the end of a term may exit, so the log gets the reason first.
 impl Leadership {
-    /// Waits briefly until the logger has the reason why this term has ended. The end takes effect before the driver logs
-    /// it, so this first waits for the driver.
+    /// Waits briefly until the logger has the reason why this term has ended. The end takes effect before the
+    /// driver logs it, so this first waits for the driver.
     pub(crate) fn wait_until_end_is_logged(&self) {
         let Some(common) = self.shared.common().filter(|_| log::is_on()) else { return };
         let until = Instant::now() + common.log_limit;

@@ -279,7 +279,8 @@ impl Timing {
         self.safety_margin.min(self.grace_period)
     }
 
-    /// How long a callback waits for the log to get its reason. It is part of the callback's time, so it is a small part.
+    /// How long a callback waits for the log to get its reason. It is part of the callback's time, so it is a
+    /// small part.
     pub(crate) fn log_limit(&self) -> Duration {
         (self.callback_limit() / 10).min(Duration::from_secs(1))
     }

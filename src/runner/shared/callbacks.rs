@@ -141,8 +141,8 @@ impl CallbackQueue {
         self.send(CallbackEvent::Error(error));
     }
 
-    /// Logs the error of a task that is given up, before the callback of this name gets it and perhaps exits. The message
-    /// about the outcome would come too late for that.
+    /// Logs the error of a task that is given up, before the callback of this name gets it and perhaps exits.
+    /// The message about the outcome would come too late for that.
     pub(crate) fn announce(&self, task: Option<&Arc<str>>, error: &Error, callback: &str) {
         // A blocked logger must not keep the callback from being called.
         let _defers = defer_on_this_thread();

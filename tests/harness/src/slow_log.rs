@@ -1,4 +1,5 @@
-//! A logger that is slower than a callback, for tests of what an exit in that callback would leave in the log.
+//! A logger that is slower than a callback, for tests of what an exit in that callback would leave in the
+//! log.
 
 use std::sync::Mutex;
 use std::thread;

@@ -4,7 +4,8 @@ use super::*;
 
 const STILL_BLOCKS: &str = "the interrupt of interruptible() has run, and the call still blocks";
 
-/// A job whose call ignores its interrupt, and returns when the first value is dropped. The channel says when it has begun.
+/// A job whose call ignores its interrupt, and returns when the first value is dropped. The channel says when
+/// it has begun.
 fn deaf_job() -> (impl Sized, Receiver<()>, Option<Code>) {
     let ((unblock, blocked), (began, has_begun)) = (unbounded::<()>(), unbounded());
     let job = code(move |_, leadership| {
@@ -25,7 +26,8 @@ fn health_says(instance: &Instance, words: &str) {
     });
 }
 
-/// On a busy machine, the interrupt may not have run when a message is made, so this accepts each stage of the call.
+/// On a busy machine, the interrupt may not have run when a message is made, so this accepts each stage of
+/// the call.
 #[track_caller]
 fn assert_describes_call(message: &str) {
     assert!(message.contains("the interrupt of interruptible() has"), "{message}");

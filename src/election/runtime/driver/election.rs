@@ -504,7 +504,8 @@ impl AnnouncedTerm {
     }
 }
 
-/// The present time and a random number, since the machine reads neither by itself. Only for the driver's thread.
+/// The present time and a random number, since the machine reads neither by itself. Only for the driver's
+/// thread.
 pub(super) fn present_moment() -> Moment {
     Moment { at: Instant::now(), dice: rand::random() }
 }
