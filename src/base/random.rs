@@ -10,8 +10,8 @@ use rand::distr::{Distribution, StandardUniform};
 use rand::rngs::{StdRng, SysRng};
 use rand::{RngExt, SeedableRng};
 
-use super::clock::Instant;
 use super::fork::process_id;
+use super::os::read_clock;
 
 thread_local! {
     /// The thread's generator, and the process that has seeded it.
@@ -36,6 +36,6 @@ where
 fn new_generator() -> StdRng {
     StdRng::try_from_rng(&mut SysRng).unwrap_or_else(|_| {
         // These numbers must differ between threads and processes, but need not be secret.
-        StdRng::seed_from_u64(RandomState::new().hash_one((process_id(), Instant::now().since_origin())))
+        StdRng::seed_from_u64(RandomState::new().hash_one((process_id(), read_clock())))
     })
 }
