@@ -1,6 +1,6 @@
 //! A runner with several queues, 1 ms and 20 ms from Redis. It has the default options, and the producers are near Redis.
 //!
-//! `cargo bench --bench distance` takes under three minutes. `-- COMMIT` also compares the waits of the trickles with
+//! `cargo bench --bench distance` takes about four minutes. `-- COMMIT` also compares the waits of the trickles with
 //! that commit's, which needs the git history. `-- --quick` has one pair of trials for each row of rates.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]

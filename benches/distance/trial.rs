@@ -1,7 +1,8 @@
-//! One backlog beside three other queues, in a process of its own: `trial NEAR FAR BACKLOG TASK_MS TRICKLE`.
+//! One backlog beside three other queues, in a process of its own:
+//! `trial NEAR FAR BACKLOG TASK_MS TRICKLE WARM_UP_MS BATCH`.
 //!
-//! Each of the other queues gets `TRICKLE` empty tasks a second. It prints the backlog's rate, and the median wait of
-//! the trickles' tasks in ms, which is NaN if there are none.
+//! Each of the other queues gets `TRICKLE` empty tasks a second. A `BATCH` of 0 leaves the runner's default. It prints
+//! the backlog's rate, and the median wait of the trickles' tasks in ms, which is NaN if there are none.
 //!
 //! On request it is also built against an earlier commit, so it may use only what the last release offers.
 
@@ -9,13 +10,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{env, thread};
 
-use taskrunner::runner::{Client, Context, Task, TaskResult, TaskRunner};
+use taskrunner::runner::{Builder, Client, Context, Task, TaskResult, TaskRunner};
 
 use crate::ledger::{LIMIT, Ledger};
 
 const QUEUES: [&str; 3] = ["first", "second", "third"];
-/// The runner takes some round trips to find the size of its fetches.
-const WARM_UP: Duration = Duration::from_millis(500);
 /// The rate is taken over a fixed time, since a slow build would need minutes for the backlog.
 const WINDOW: Duration = Duration::from_secs(1);
 
@@ -23,15 +22,22 @@ pub(crate) fn run() {
     let args = Vec::from_iter(env::args().skip(2));
     let [near, far, numbers @ ..] = &args[..] else { panic!("expected two URLs") };
     let numbers = Vec::from_iter(numbers.iter().map(|number| number.parse::<usize>().expect("a number")));
-    let [tasks, task_ms, trickle_rate] = numbers[..] else { panic!("expected three numbers") };
+    let [tasks, task_ms, trickle_rate, warm_up_ms, batch] = numbers[..] else {
+        panic!("expected five numbers")
+    };
+    let warm_up = Duration::from_millis(warm_up_ms as u64);
 
     let client = Client::builder(near, "bench").connect().expect("valid options");
     let sent = Task::<usize>::new("backlog").dispatch_many(&client, 0..tasks);
     assert!(sent.iter().all(Result::is_ok), "a dispatch has failed");
 
     let backlog = Ledger::new(tasks);
-    let trickles = QUEUES.map(|queue| Trickle::new(queue, trickle_rate));
-    let runner = start_runner(far, &backlog, Duration::from_millis(task_ms as u64), &trickles);
+    let trickles = QUEUES.map(|queue| Trickle::new(queue, trickle_rate, warm_up + WINDOW));
+    let mut builder = TaskRunner::builder(far, "bench");
+    if batch > 0 {
+        builder = builder.batch(batch as u32);
+    }
+    let runner = start_runner(builder, &backlog, Duration::from_millis(task_ms as u64), &trickles);
     backlog.wait_for(1);
 
     let from = Instant::now();
@@ -41,14 +47,14 @@ pub(crate) fn run() {
             // The trickles take turns, so that one fetch does not always find all three.
             scope.spawn(move || trickle.produce(client, from, index as f64 / 3.0))
         });
-        let rate = drain_rate(&backlog, tasks);
+        let rate = drain_rate(&backlog, tasks, warm_up);
         (rate, producers.map(|producer| producer.join().expect("its dispatches succeed")))
     });
 
     let mut waits = Vec::new();
     for (trickle, dispatched) in trickles.iter().zip(dispatched) {
         trickle.ledger.wait_for(dispatched.len());
-        let measured = dispatched.into_iter().enumerate().filter(|(_, at)| *at >= from + WARM_UP);
+        let measured = dispatched.into_iter().enumerate().filter(|(_, at)| *at >= from + warm_up);
         waits.extend(measured.map(|(number, at)| trickle.ledger.start_of(number) - at));
     }
     waits.sort();
@@ -62,7 +68,12 @@ pub(crate) fn run() {
     println!("{rate} {wait_ms}");
 }
 
-fn start_runner(url: &str, backlog: &Arc<Ledger>, length: Duration, trickles: &[Trickle]) -> TaskRunner {
+fn start_runner(
+    builder: Builder,
+    backlog: &Arc<Ledger>,
+    length: Duration,
+    trickles: &[Trickle],
+) -> TaskRunner {
     let handler = |ledger: &Arc<Ledger>, length: Duration| {
         let ledger = Arc::clone(ledger);
         move |_: &Context, number: usize| {
@@ -74,7 +85,7 @@ fn start_runner(url: &str, backlog: &Arc<Ledger>, length: Duration, trickles: &[
         }
     };
 
-    let mut builder = TaskRunner::builder(url, "bench").task("backlog", handler(backlog, length));
+    let mut builder = builder.task("backlog", handler(backlog, length));
     for (queue, trickle) in QUEUES.into_iter().zip(trickles) {
         builder = builder.add_queue(queue).task(&trickle.task, handler(&trickle.ledger, Duration::ZERO));
     }
@@ -82,9 +93,9 @@ fn start_runner(url: &str, backlog: &Arc<Ledger>, length: Duration, trickles: &[
 }
 
 /// Tasks a second. The window ends early if the backlog is about to run out.
-fn drain_rate(backlog: &Ledger, tasks: usize) -> f64 {
+fn drain_rate(backlog: &Ledger, tasks: usize, warm_up: Duration) -> f64 {
     let most = tasks / 20 * 19;
-    assert!(!backlog.reaches(most, WARM_UP), "the backlog is too small for this machine");
+    assert!(!backlog.reaches(most, warm_up), "the backlog is too small for this machine");
 
     let (from, before) = (Instant::now(), backlog.runs());
     backlog.reaches(most, WINDOW);
@@ -101,9 +112,9 @@ struct Trickle {
 }
 
 impl Trickle {
-    fn new(queue: &str, rate: usize) -> Self {
+    fn new(queue: &str, rate: usize, length: Duration) -> Self {
         let rate = rate as f64;
-        let tasks = (rate * (WARM_UP + WINDOW).as_secs_f64()) as usize;
+        let tasks = (rate * length.as_secs_f64()) as usize;
         Self { task: Task::new(queue).queue(queue), ledger: Ledger::new(tasks), rate, tasks }
     }
 

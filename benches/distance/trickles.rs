@@ -30,6 +30,10 @@ struct Row {
     task_ms: u32,
     /// Tasks a second in each of the three queues.
     trickle: u32,
+    /// The runner's fetches take up to 75 round trips to reach their full size, with or without trickles.
+    warm_up_ms: u32,
+    /// The builder's `batch`, or 0 for its default.
+    batch: u32,
 }
 
 struct Figures {
@@ -67,14 +71,23 @@ pub(crate) fn measure(distances: [Distance; 2], earlier: Option<&Earlier>) {
     results.iter().for_each(|(row, results)| print_waits(*row, results));
 }
 
-fn rows([close, far]: [Distance; 2]) -> [Row; 5] {
+fn rows([close, far]: [Distance; 2]) -> [Row; 6] {
     let name = "empty tasks";
-    let close =
-        Row { name, link: Link::to_server, distance: close, backlog: 250_000, task_ms: 0, trickle: 600 };
-    let far = Row { distance: far, backlog: 100_000, trickle: 20, ..close };
-    let slow = |row| Row { name: "tasks of 2 ms", backlog: 10_000, task_ms: 2, ..row };
+    let close = Row {
+        name,
+        link: Link::to_server,
+        distance: close,
+        backlog: 250_000,
+        task_ms: 0,
+        trickle: 600,
+        warm_up_ms: 500,
+        batch: 0,
+    };
+    let far = Row { distance: far, trickle: 20, warm_up_ms: 2000, ..close };
+    let slow = |row| Row { name: "tasks of 2 ms", backlog: 16_000, task_ms: 2, ..row };
     [
         close,
+        Row { name: "empty tasks with `batch(200)`", batch: 200, ..close },
         slow(close),
         far,
         slow(far),
@@ -111,7 +124,9 @@ fn run_trial(program: &Path, link: &Link, row: Row) -> Figures {
     link.server.command(&["FLUSHALL"]);
     let mut command = Command::new(program);
     command.args(["trial", &link.near, &link.far]);
-    command.args([row.backlog, row.task_ms, row.trickle].map(|number| number.to_string()));
+    command.args(
+        [row.backlog, row.task_ms, row.trickle, row.warm_up_ms, row.batch].map(|number| number.to_string()),
+    );
     let output = command.stderr(Stdio::inherit()).output().expect("it starts");
     assert!(output.status.success(), "{command:?} has failed");
 
