@@ -5,6 +5,8 @@
 //! The goals are in `goals.rs`, `work.rs`, `short.rs` and `rate_limit.rs`. `-- --quick` runs one
 //! tiny round. `REDIS_SERVER` must name Redis 8.6 or later, which ChasquiMQ needs.
 //!
+//! `ROUNDS` sets the number of rounds, for a result that five do not settle.
+//!
 //! To measure only some rows, give the beginning of their names: `-- 'tasks of 2 ms, 100'`. An unknown name lists them all.
 
 mod cpu;
@@ -20,6 +22,8 @@ mod trial;
 mod trickles;
 mod work;
 
+use std::env;
+use std::num::NonZeroUsize;
 use std::process::ExitCode;
 
 use anyhow::{Context, Result, ensure};
@@ -27,7 +31,7 @@ use harness::bench::report;
 use harness::Server;
 use trial::Scenario;
 
-const ROUNDS: usize = 5;
+const DEFAULT_ROUNDS: usize = 5;
 
 /// Rows that are measured in the same way.
 struct Section {
@@ -52,7 +56,7 @@ fn main() -> Result<ExitCode> {
     report::setup(&server);
     drop(server);
 
-    let (rounds, scale) = if report::is_quick() { (1, 0.1) } else { (ROUNDS, 1.0) };
+    let (rounds, scale) = if report::is_quick() { (1, 0.1) } else { (rounds()?, 1.0) };
     for Section { mut rows, measure } in sections {
         rows.retain(|row| filter::includes(&row.to_string()));
         if !rows.is_empty() {
@@ -60,6 +64,11 @@ fn main() -> Result<ExitCode> {
         }
     }
     Ok(report::verdict())
+}
+
+fn rounds() -> Result<usize> {
+    let Ok(rounds) = env::var("ROUNDS") else { return Ok(DEFAULT_ROUNDS) };
+    Ok(rounds.parse::<NonZeroUsize>().context("ROUNDS must be a number above 0")?.get())
 }
 
 fn check_version(server: &Server) -> Result<()> {
