@@ -1,17 +1,32 @@
 //! A candidate that uses `Elector`. On request it is also built against an earlier commit, so it uses no other file.
+//!
+//! It logs if `RUST_LOG` is set, and has a job that blocks if [`BLOCKS`] is.
 
+use std::io::Read;
+use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, SystemTime};
 use std::{env, io, process};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use signal_hook::consts::SIGTERM;
-use taskrunner::election::Elector;
+use taskrunner::election::{Elector, Leadership, WorkResult};
+
+/// The name of an environment variable.
+pub(crate) const BLOCKS: &str = "CANDIDATE_BLOCKS";
 
 pub(crate) fn main() {
     let [.., port, group] = &Vec::from_iter(env::args())[..] else { panic!("expected a port and a group") };
     let signal = termination();
-    let elector = Elector::builder(format!("redis://127.0.0.1:{port}"), group)
+    if env::var_os("RUST_LOG").is_some() {
+        env_logger::init();
+    }
+
+    let mut builder = Elector::builder(format!("redis://127.0.0.1:{port}"), group);
+    if env::var_os(BLOCKS).is_some() {
+        builder = builder.lead(block);
+    }
+    let elector = builder
         .on_promote(|_| announce_promotion())
         .on_demote(|_| {})
         // The parent fails on an unexpected line.
@@ -27,6 +42,12 @@ pub(crate) fn main() {
     println!("ready {}", elector.key());
     wait_for_input(&signal, None);
     elector.stop().expect("the elector stops");
+}
+
+fn block(leadership: Leadership) -> WorkResult {
+    let (socket, _silent_peer) = UnixStream::pair()?;
+    leadership.interruptible(|| (&socket).read_exact(&mut [0]), || _ = socket.shutdown(Shutdown::Both))??;
+    Ok(())
 }
 
 /// The wall clock, which all candidates share with Redis.

@@ -38,6 +38,16 @@ pub(crate) struct Takeover {
 
 impl<'a> Group<'a> {
     pub(crate) fn start(server: &'a Server, kind: Kind, followers: usize) -> Self {
+        Self::start_with(server, kind, followers, |_| {})
+    }
+
+    /// `configure` can change the candidates' environment and standard error.
+    pub(crate) fn start_with(
+        server: &'a Server,
+        kind: Kind,
+        followers: usize,
+        configure: impl FnOnce(&mut Command),
+    ) -> Self {
         let (output, writer) = UnixStream::pair().expect("a socket pair");
         output.set_read_timeout(Some(TIMEOUT)).expect("a socket option");
         let name = format!("bench-{}", rand::random::<u64>());
@@ -45,7 +55,8 @@ impl<'a> Group<'a> {
         command.args([candidate::FLAG, kind.name(), &server.port().to_string(), &name]);
         command.stdin(Stdio::piped()).stdout(OwnedFd::from(writer));
         // If Redis stalls, hundreds of candidates fail at once, and their backtraces would swamp the machine.
-        command.env("RUST_BACKTRACE", "0");
+        command.env("RUST_BACKTRACE", "0").env_remove("RUST_LOG");
+        configure(&mut command);
         let mut group = Self {
             server,
             kind,

@@ -4,6 +4,7 @@
 //! polling followers have independent random offsets. The short handovers take turns, 300 times each. The other rows have 100
 //! samples, from many groups side by side.
 
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -11,6 +12,7 @@ use harness::Server;
 use harness::bench::report::{self, median, number, percentile};
 
 use crate::candidate::{Kind, TTL};
+use crate::elector::BLOCKS;
 use crate::etcd::EtcdGroup;
 use crate::group::Group;
 
@@ -38,18 +40,15 @@ pub(crate) fn measure_handovers(quick: bool) {
         let kinds = Kind::electors();
         let mut electors = Vec::from_iter(kinds.iter().map(|kind| Group::start(&server, *kind, followers)));
         let mut peer = etcd.as_ref().map(|_| EtcdGroup::start(followers));
-        let mut rows = Vec::from_iter(kinds.iter().map(|kind| (kind.name(), Vec::new())));
+        let mut times = vec![Vec::new(); kinds.len()];
         let mut peer_times = Vec::new();
         for turn in 0..if quick { 3 } else { TURNS } {
-            for at in (0..kinds.len()).map(|at| (at + turn) % kinds.len()) {
-                thread::sleep(PAUSE);
-                rows[at].1.push(electors[at].stop_leader());
-                electors[at].refill();
-            }
+            hand_over_each(&mut electors, turn, &mut times);
             thread::sleep(PAUSE);
             peer_times.extend(peer.as_mut().map(EtcdGroup::replace_leader));
         }
         drop((electors, peer));
+        let mut rows = Vec::from_iter(kinds.iter().map(|kind| kind.name()).zip(times));
         rows.extend(etcd.as_deref().map(|name| (name, peer_times)));
 
         let polling =
@@ -59,6 +58,46 @@ pub(crate) fn measure_handovers(quick: bool) {
         for (name, times) in rows {
             report::row(name, [followers.to_string(), summary(&times), number(ours / median(&times))]);
         }
+    }
+}
+
+/// The handover to one follower, in programs that log and whose job waits in `interruptible`.
+pub(crate) fn measure_programs(quick: bool) {
+    report::header(&["handover", "build", "p50 / p99, ms", "taskrunner's share of that"]);
+    let server = Server::start();
+    let (logs, blocks) = (("RUST_LOG", "info"), (BLOCKS, "1"));
+    let programs = [
+        ("callbacks only", &[][..]),
+        ("with the log at the level info", &[logs]),
+        ("with a job that blocks", &[blocks]),
+        ("with both", &[logs, blocks]),
+    ];
+    for (program, variables) in programs {
+        let configure = |command: &mut Command| {
+            command.envs(variables.iter().copied()).stderr(tempfile::tempfile().expect("a file for the log"));
+        };
+        let kinds = Kind::electors();
+        let mut groups =
+            Vec::from_iter(kinds.iter().map(|kind| Group::start_with(&server, *kind, 1, configure)));
+        let mut times = vec![Vec::new(); kinds.len()];
+        for turn in 0..if quick { 3 } else { TURNS } {
+            hand_over_each(&mut groups, turn, &mut times);
+        }
+
+        let ours = median(&times[0]);
+        for (kind, times) in kinds.iter().zip(&times) {
+            report::row(program, [kind.name().to_owned(), summary(times), number(ours / median(times))]);
+        }
+    }
+}
+
+/// Stops each group's leader once, and adds the time to that group's. The turn decides which group goes first.
+fn hand_over_each(groups: &mut [Group<'_>], turn: usize, times: &mut [Vec<f64>]) {
+    let count = groups.len();
+    for at in (0..count).map(|at| (at + turn) % count) {
+        thread::sleep(PAUSE);
+        times[at].push(groups[at].stop_leader());
+        groups[at].refill();
     }
 }
 

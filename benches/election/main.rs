@@ -2,7 +2,7 @@
 //!
 //! `cargo bench --bench election` prints the election tables of src/guide/performance.md. It needs Linux, and Redis 7.0 or
 //! later. `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. `-- --against COMMIT` also measures
-//! that commit's elector, which needs the git history.
+//! that commit's elector, which needs the git history, and 0.1.9 or later.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
@@ -26,9 +26,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 type Measure = fn(quick: bool);
 
-const PARTS: [(&str, Measure); 8] = [
+const PARTS: [(&str, Measure); 9] = [
     ("is_leader", is_leader::measure),
     ("handover", leader_change::measure_handovers),
+    ("programs", leader_change::measure_programs),
     ("blocking", blocking::measure),
     ("takeover", leader_change::measure_takeovers),
     ("at_rest", at_rest::measure),
