@@ -5,8 +5,8 @@
 //! macros instead of the crate's: a file that logs has `use crate::base::log;`.
 //!
 //! A callback may end the process, and with it the queued messages. So it first [waits](wait_for_reasons) for
-//! the *reasons*: warnings, errors, and whatever [`mark_as_reason`] adds. Other messages delay no callback,
-//! and so no handover.
+//! the *reasons*: warnings, errors, and whatever [`mark_as_reason`] adds. Messages after the last reason
+//! delay no callback.
 
 use std::collections::HashMap;
 use std::hash::Hash;

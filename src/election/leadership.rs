@@ -408,7 +408,7 @@ impl Leadership {
         self.shared.give_up(token);
 
         // The caller may exit on this error.
-        if let Some(common) = self.shared.common() {
+        if was_valid && let Some(common) = self.shared.common() {
             log::wait_for_reasons(common.log_limit);
         }
         Error::fence_rejected(token, &cause)

@@ -123,22 +123,6 @@ fn the_stop_of_a_service_follows_the_error_that_has_ended_its_term() {
 }
 
 #[test]
-fn an_interrupt_follows_the_error_that_has_ended_its_term() {
-    in_own_process(|| {
-        slow_log::install();
-        let (exit, logs) = exit();
-        let elector = builder(&MemoryStore::new()).start().expect("it starts");
-        let leadership = leads(&elector);
-        let call = || {
-            leadership.fail(ERROR);
-            assert_logged(&logs, ERROR);
-            Ok::<(), ()>(())
-        };
-        leadership.interruptible(call, exit).expect("a success is returned").expect("it succeeds");
-    });
-}
-
-#[test]
 fn the_callbacks_of_shards_follow_the_error_of_their_job() {
     in_own_process(|| {
         slow_log::install();

@@ -1,7 +1,6 @@
 //! Ends a blocking call with its term.
 
 use std::io;
-use std::sync::Once;
 use std::time::Duration;
 
 use crossbeam_channel::Receiver;
@@ -116,11 +115,7 @@ impl Leadership {
         call: impl FnOnce() -> Result<T, E>,
         interrupt: impl FnMut() + Send,
     ) -> Result<Result<T, E>, Error> {
-        let (first, mut interrupt) = (Once::new(), interrupt);
-        self.shared.blocking_calls(self.token).run(self, call, move || {
-            first.call_once(|| self.wait_until_end_is_logged());
-            interrupt();
-        })
+        self.shared.blocking_calls(self.token).run(self, call, interrupt)
     }
 }
 

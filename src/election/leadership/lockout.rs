@@ -16,7 +16,7 @@ use std::iter;
 use std::time::Duration;
 
 use super::Leadership;
-use crate::base::Instant;
+use crate::base::{Instant, random};
 use crate::election::model::{Action, Answer, LeaseOperation, keys};
 use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome};
 
@@ -53,7 +53,7 @@ impl LockoutWatch {
             self.reset();
             return false;
         };
-        self.note_failure(Instant::now(), rand::random(), |lasted| seek_volunteer(leadership, cause, lasted))
+        self.note_failure(Instant::now(), random(), |lasted| seek_volunteer(leadership, cause, lasted))
     }
 
     /// Notes that the job is not locked out.

@@ -87,8 +87,8 @@ pub(crate) struct CallbackQueue {
     senders: Arc<Mutex<Option<CallbackSenders>>>,
     dropped: Arc<AtomicU64>,
     warnings: Arc<Mutex<WarningLimit<WarningKey>>>,
-    /// Limits [`announce`](Self::announce), for each task's name.
-    announcements: Arc<Mutex<WarningLimit<Option<Arc<str>>>>>,
+    /// Limits [`announce`](Self::announce), for each callback and task's name.
+    announcements: Arc<Mutex<WarningLimit<AnnouncementKey>>>,
 }
 
 struct CallbackSenders {
@@ -98,6 +98,7 @@ struct CallbackSenders {
 
 /// The errors of each task are limited by themselves, so that a task that fails often hides no other.
 type WarningKey = (ErrorKind, Option<Arc<str>>);
+type AnnouncementKey = (&'static str, Option<Arc<str>>);
 
 /// Errors of tasks that come further apart are logged one by one.
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
@@ -143,10 +144,10 @@ impl CallbackQueue {
 
     /// Logs the error of a task that is given up, before the callback of this name gets it and perhaps exits.
     /// The message about the outcome would come too late for that.
-    pub(crate) fn announce(&self, task: Option<&Arc<str>>, error: &Error, callback: &str) {
+    pub(crate) fn announce(&self, task: Option<&Arc<str>>, error: &Error, callback: &'static str) {
         // A blocked logger must not keep the callback from being called.
         let _defers = defer_on_this_thread();
-        let warning = locked(&self.announcements).count(task.cloned(), Instant::now());
+        let warning = locked(&self.announcements).count((callback, task.cloned()), Instant::now());
         log::repeated!(warning, format_args!("calling {callback}: {error}"));
     }
 

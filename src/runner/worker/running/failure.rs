@@ -327,7 +327,7 @@ fn call_dead_letter_callback(task: &HeldTask<'_>, error: &Error) {
 }
 
 /// The callback of this name may exit, so the log gets the task's error first.
-fn log_before_callback(task: &HeldTask<'_>, error: &Error, callback: &str) {
+fn log_before_callback(task: &HeldTask<'_>, error: &Error, callback: &'static str) {
     let name = task.handler.map(|handler| handler.task.name());
     task.instance.callbacks.announce(name, error, callback);
     log::wait_for_reasons(task.instance.elector.log_limit());
