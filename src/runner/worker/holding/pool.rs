@@ -84,6 +84,8 @@ pub(crate) struct SharedBatch {
     cap: Option<Arc<WorkerCap>>,
     /// Another batch has gone ahead, so the workers have to leave this one.
     is_overtaken: AtomicBool,
+    /// It was [moved forward](Pool::move_forward). This changes only under the pool's lock.
+    is_forward: AtomicBool,
 }
 
 impl SharedBatch {
@@ -404,23 +406,34 @@ impl Pool {
             priority,
             cap: cap.cloned(),
             is_overtaken: AtomicBool::new(false),
+            is_forward: AtomicBool::new(false),
         };
         state.batches.insert(position, Arc::new(shared));
         Self::wake_worker(state);
         true
     }
 
-    /// Moves the batches of these queues ahead of the others with the same priority. Each queue keeps its own order.
-    pub(crate) fn move_forward(&self, queues: &[usize]) {
-        let rank = |shared: &Arc<SharedBatch>| (Reverse(shared.priority), !queues.contains(&shared.queue));
+    /// Moves the batches of these queues forward: ahead of the others with the same priority, but behind those that were
+    /// moved earlier. Batches that have waited for `longest_wait` move with them, so that none is passed for ever.
+    ///
+    /// Each queue keeps its own order.
+    pub(crate) fn move_forward(&self, queues: &[usize], longest_wait: Duration) {
+        let now = Instant::now();
         let mut state = self.lock();
         let batches = state.batches.make_contiguous();
+        for shared in batches.iter() {
+            if queues.contains(&shared.queue) || shared.added + longest_wait <= now {
+                shared.is_forward.store(true, Ordering::Relaxed);
+            }
+        }
+
+        let is_behind = |shared: &Arc<SharedBatch>| !shared.is_forward.load(Ordering::Relaxed);
+        let rank = |shared: &Arc<SharedBatch>| (Reverse(shared.priority), is_behind(shared));
         if batches.is_sorted_by_key(rank) {
             return;
         }
-
         batches.sort_by_key(rank);
-        for shared in batches.iter().filter(|shared| !queues.contains(&shared.queue)) {
+        for shared in batches.iter().filter(|shared| is_behind(shared)) {
             shared.is_overtaken.store(true, Ordering::Relaxed);
         }
     }

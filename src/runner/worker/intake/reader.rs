@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::claim::Claimer;
+use super::rules::STALL;
 use crate::base::{Instant, log};
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
@@ -285,8 +286,10 @@ impl<'a> Reader<'a> {
             );
         }
         // A queue with light traffic should not wait behind what was fetched ahead from a backlog. The turns have already
-        // given each queue its share.
-        self.instance.pool.move_forward(&emptied);
+        // given each queue its share. The backlog's entries must still start before they would be handed back.
+        if self.instance.queues.len() > 1 && !emptied.is_empty() {
+            self.instance.pool.move_forward(&emptied, STALL / 4);
+        }
         outcomes
     }
 

@@ -65,6 +65,11 @@ fn more_urgent_entries_are_wanted_until_there_is_one_for_each_worker() {
     assert_eq!(lowest, [1, 1, 1, 5, 9].map(Some));
 }
 
+/// The sizes of the waiting batches, in their order.
+fn sizes(pool: &Pool) -> Vec<usize> {
+    Vec::from_iter(pool.lock().batches.iter().map(|shared| shared.left()))
+}
+
 #[test]
 fn a_queue_that_moves_forward_keeps_its_order_and_passes_no_higher_priority() {
     let pool = Pool::default();
@@ -72,10 +77,28 @@ fn a_queue_that_moves_forward_keeps_its_order_and_passes_no_higher_priority() {
     for (queue, priority, size) in [(0, 9, 1), (1, 5, 2), (2, 5, 3), (1, 5, 4), (2, 5, 5)] {
         add_from(&pool, queue, priority, size);
     }
-    pool.move_forward(&[2]);
+    pool.move_forward(&[2], CAP);
+    assert_eq!(sizes(&pool), [1, 3, 5, 2, 4]);
+}
 
-    let sizes = Vec::from_iter(pool.lock().batches.iter().map(|shared| shared.left()));
-    assert_eq!(sizes, [1, 3, 5, 2, 4]);
+#[test]
+fn a_queue_that_keeps_moving_forward_does_not_pass_one_that_has_moved_before() {
+    let pool = Pool::default();
+    add_from(&pool, 0, 0, 1);
+    for (queue, size) in [(1, 2), (2, 3), (2, 4)] {
+        add_from(&pool, queue, 0, size);
+        pool.move_forward(&[queue], CAP);
+    }
+    assert_eq!(sizes(&pool), [2, 3, 4, 1]);
+}
+
+#[test]
+fn a_batch_that_has_waited_long_enough_is_not_passed() {
+    let pool = Pool::default();
+    add_from(&pool, 0, 0, 1);
+    add_from(&pool, 1, 0, 2);
+    pool.move_forward(&[1], Duration::ZERO);
+    assert_eq!(sizes(&pool), [1, 2]);
 }
 
 #[test]
@@ -85,10 +108,10 @@ fn workers_leave_their_batch_only_if_another_has_moved_ahead() {
     add_from(&pool, 1, 0, 1);
     let (backlog, _) = pool.next_batch().expect("a batch");
 
-    pool.move_forward(&[0, 2]);
+    pool.move_forward(&[2], CAP);
     assert!(pool.take(&backlog).is_some());
 
-    pool.move_forward(&[1]);
+    pool.move_forward(&[1], CAP);
     assert!(pool.take(&backlog).is_none());
     let (next, _) = pool.next_batch().expect("a batch");
     assert_eq!(next.queue, 1);
