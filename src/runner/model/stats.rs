@@ -101,7 +101,7 @@ pub struct Stats {
     /// that went side by side, or ended within about 3 s. If each had only one run, a fourth round must agree.
     ///
     /// With one queue, `average` covers only the latest runs. So a few unusual ones mislead the prediction until tasks of
-    /// the backlog have ended. They also do in a queue that has had no others.
+    /// the backlog have ended. The same goes for any queue whose only runs so far were unusual.
     ///
     /// The workers of Go instances are estimated from the tasks that they hold, if tasks take at least 100 ms. If instances
     /// give a queue different weights or caps, those of the last instance to report count.
