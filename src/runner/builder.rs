@@ -320,9 +320,10 @@ impl Builder {
     /// The group *needs* its busy workers, and enough more to start the waiting tasks within half the target.
     /// It runs the highest need of the last twelve decisions.
     ///
-    /// The pool grows only if the present one is too slow. To judge that, the leader adds up three times: how
-    /// long the oldest task has waited, how long the pool would take to start the rest, and the time until the
-    /// next decision. The pool grows if that sum reaches half the target. So a longer target gives a smaller
+    /// The pool grows only if the present one is too slow, or to keep a worker free beside capped queues.
+    /// To judge its speed, the leader adds up three times: how long the oldest task has waited, how long
+    /// the pool would take to start the rest, and the time until the next decision.
+    /// The pool grows if that sum reaches half the target. So a longer target gives a smaller
     /// and steadier pool.
     ///
     /// The rule assumes that more workers get more done, even if your tasks wait for a CPU or an overloaded

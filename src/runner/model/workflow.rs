@@ -43,7 +43,7 @@ pub struct BatchInfo {
     pub id: String,
     /// The queue of its final task.
     pub queue: String,
-    /// How many tasks it has so far. `None` until it is sealed.
+    /// How many tasks it has so far. `None` until it is sealed or abandoned.
     pub total: Option<u64>,
     /// How many have succeeded.
     pub succeeded: u64,
@@ -55,7 +55,7 @@ pub struct BatchInfo {
     pub is_cancelled: bool,
     /// Whether it was dropped without being sealed, or its group was forgotten. Then its final task never runs.
     pub is_abandoned: bool,
-    /// Whether it is sealed and all its tasks have ended.
+    /// Whether it is sealed or abandoned, and all its members have ended. Its final task may not have run yet.
     pub is_finished: bool,
     /// The id of its final task, once that is enqueued.
     pub final_task_id: Option<String>,

@@ -54,8 +54,8 @@ impl TaskRunner {
     /// It fetches no more tasks, gives up leadership, and returns fetched tasks that have not begun, for other instances to run
     /// at once. Running tasks are acknowledged as they end. **It does not empty the queue**: waiting tasks stay in Redis.
     ///
-    /// Tasks notice the stop by [`Context::is_cancelled`](crate::runner::Context::is_cancelled), at once or
-    /// [after a while](crate::runner::Builder::interrupt_after). If one then returns an error, another instance runs it at once. One
+    /// Tasks notice the stop by [`Context::is_cancelled`](crate::runner::Context::is_cancelled), at once unless
+    /// you set [`interrupt_after`](crate::runner::Builder::interrupt_after). If one then returns an error, another instance runs it at once. One
     /// that outlives the grace keeps its thread, and runs again elsewhere after the reclaim delay. Neither uses an
     /// attempt. After the return, nothing is sent for this instance.
     ///

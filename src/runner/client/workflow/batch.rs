@@ -471,6 +471,8 @@ impl Client {
 
     /// Waits until a batch has [finished](BatchInfo::is_finished). Returns `None` if it has not by the timeout.
     ///
+    /// It does not wait for the final task. An [abandoned](BatchInfo::is_abandoned) batch also finishes.
+    ///
     /// # Errors
     ///
     /// [`Lost`](ErrorKind::Lost) if there is no such batch, and those of [`batch_info`](Self::batch_info). An outage that

@@ -42,11 +42,11 @@ exceptions! {
     NOT_DURABLE = "failover.md": "If the new primary lacks a task, it never runs there.";
     LOST_KEY = "failover.md": "The key of a lost task, so that a repeat adds it";
     REPEATED_FOLLOW_UP = "failover.md": "the task runs again and adds them";
-    REPEATED_FINAL_TASK = "failover.md": "Members and the final task.";
+    REPEATED_FINAL_TASK = "failover.md": "Members and the final task";
     BETWEEN_QUEUES = "failover.md": "a final task can then be early or never run";
     DUE_TASK = "failover.md": "is lost if the receiver crashes before replicating it";
     INTERRUPTED_MOVE = "failover.md": "A failover of either primary during a move can lose any key of the slot";
-    UNSTORED_RESULT = "election.md": "if its result has not reached Redis";
-    LOST_RESULT = "election.md": "or if Redis loses that result";
+    UNSTORED_RESULT = "every.md": "if its result has not reached Redis";
+    LOST_RESULT = "every.md": "or if Redis loses that result";
     RECENT_FAILURES = "problems.md": "must last a minute, and twice as long as the failed one";
 }
