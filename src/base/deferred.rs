@@ -16,6 +16,8 @@ const CAPACITY: usize = 4 << 20;
 const CALL_BYTES: usize = 64;
 /// How long the thread waits for another call, so that a burst needs only one thread.
 const IDLE_LIMIT: Duration = Duration::from_millis(50);
+/// How often a waiting thread checks whether it must go on.
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// The longest wait of a flush.
 const FLUSH_LIMIT: Duration = Duration::from_millis(250);
 
@@ -113,14 +115,23 @@ impl DeferredCalls {
 
     /// Waits for the marked calls, but only until the oldest unfinished call is `limit` old. So a queue that
     /// is blocked or far behind is not waited for, and the waits of many callers do not add up.
-    pub(crate) fn wait_for_marked(&self, limit: Duration) {
+    ///
+    /// It also ends as soon as `must_go_on` returns true.
+    pub(crate) fn wait_for_marked(&self, limit: Duration, must_go_on: impl Fn() -> bool) {
         let state = locked(self.state.get());
         let oldest = state.running_queued_at.or(state.waiting.front().map(|call| call.queued_at));
         let Some(oldest) = oldest else { return };
-
         let marked = state.marked;
-        let left = limit.saturating_sub(oldest.elapsed());
-        drop(self.changed.get().wait_timeout_while(state, left, |it| it.finished < marked));
+        drop(state);
+
+        let until = oldest + limit;
+        while Instant::now() < until && !must_go_on() {
+            let state = locked(self.state.get());
+            if state.finished >= marked {
+                return;
+            }
+            drop(self.changed.get().wait_timeout(state, until.time_left().min(CHECK_INTERVAL)));
+        }
     }
 
     /// Waits briefly for the calls so far, and for the thread's end unless more follow. A call that has been blocked for

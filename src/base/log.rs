@@ -196,8 +196,13 @@ pub(crate) fn mark_as_reason() {
 /// Waits until the logger has the reasons that are queued, but not for a logger that is already `limit`
 /// behind.
 pub(crate) fn wait_for_reasons(limit: Duration) {
+    wait_for_reasons_unless(limit, || false);
+}
+
+/// The same for a thread whose own queue could overflow meanwhile. It goes on once `is_filling` returns true.
+pub(crate) fn wait_for_reasons_unless(limit: Duration, is_filling: impl Fn() -> bool) {
     if is_on() {
-        MESSAGES.wait_for_marked(limit);
+        MESSAGES.wait_for_marked(limit, is_filling);
     }
 }
 

@@ -407,9 +407,9 @@ impl Leadership {
         }
         self.shared.give_up(token);
 
-        // The caller may exit on this error.
-        if was_valid && let Some(common) = self.shared.common() {
-            log::wait_for_reasons(common.log_limit);
+        // The caller may exit on this error. The term has ended, so it can wait longer than a callback.
+        if was_valid {
+            log::wait_for_reasons(Duration::from_secs(1));
         }
         Error::fence_rejected(token, &cause)
     }

@@ -62,7 +62,8 @@ impl EventCallbacks {
     pub(crate) fn run(mut self, events: &Receiver<CallbackEvent>, log_limit: Duration) {
         let mut panics = WarningLimit::new(WARNING_PAUSE);
         for event in events {
-            log::wait_for_reasons(log_limit);
+            // In a flood, a pause could lose events.
+            log::wait_for_reasons_unless(log_limit, || events.len() >= MAX_WAITING / 16);
             let call = || match &event {
                 CallbackEvent::Error(error) => self.error.iter_mut().for_each(|callback| callback(error)),
                 CallbackEvent::LongQueue(found) => {

@@ -32,7 +32,7 @@ impl ReportCallbacks {
     /// Calls the callbacks until `reports` is closed and empty.
     pub(crate) fn run(mut self, group: &Group, reports: &Reports, warnings: &Warnings, log_limit: Duration) {
         while let Some(report) = reports.pop() {
-            log::wait_for_reasons(log_limit);
+            log::wait_for_reasons_unless(log_limit, || reports.is_filling());
             match report {
                 QueuedReport::Error(election, error) => self.call_on_error(election, error, group, warnings),
                 QueuedReport::NewLeader(election, leader) => self.call_on_new_leader(&election, leader),
@@ -126,6 +126,12 @@ impl Reports {
     /// Queues a call of `on_new_leader`.
     pub(crate) fn new_leader(&self, election: Arc<ElectionHandle>, leader: Leader) {
         self.push(QueuedReport::NewLeader(election, leader));
+    }
+
+    /// Whether reports arrive in a flood, so that a pause could lose some.
+    fn is_filling(&self) -> bool {
+        let (pending, _) = &*self.queue;
+        locked(pending).reports.len() >= BACKLOG / 16
     }
 
     /// How many errors found the queue full.
