@@ -35,11 +35,11 @@ pub(crate) use deferred::{DeferredCalls, defer_on_this_thread, must_defer};
 pub(crate) use escape::{escape_controls, escape_glob};
 #[cfg(feature = "tls")]
 pub(crate) use files::read_limited;
-pub(crate) use fork::PerProcess;
 #[cfg(feature = "runner")]
 pub(crate) use fork::in_one_process;
 #[cfg(test)]
 pub(crate) use fork::pretend_to_be_forked;
+pub(crate) use fork::{PerProcess, process_id};
 pub(crate) use interrupt::CallOwner;
 pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};

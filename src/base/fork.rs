@@ -11,7 +11,8 @@ thread_local! {
     static KNOWN_PROCESS: Cell<Option<u32>> = const { Cell::new(None) };
 }
 
-pub(super) fn process_id() -> u32 {
+/// Whatever has an owning process stores this id, and compares it later.
+pub(crate) fn process_id() -> u32 {
     KNOWN_PROCESS.get().unwrap_or_else(process::id)
 }
 

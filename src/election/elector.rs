@@ -780,23 +780,25 @@ impl fmt::Debug for Elector {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::base::pretend_to_be_forked;
     use crate::election::MemoryStore;
-    use crate::election::runtime::IS_FORKED;
 
     #[test]
     fn after_a_fork_every_call_that_would_wait_names_the_fork() {
         let elector = Elector::builder(MemoryStore::new(), "group").start().expect("it starts");
-        IS_FORKED.set(true);
-        let errors = [
-            elector.health().err(),
-            elector.wait_for_leadership(None).err(),
-            elector.current_leader().err(),
-            elector.step_down(Duration::ZERO).err(),
-            elector.set_candidate(true).err(),
-            elector.stop().err(),
-            elector.run(|_| Ok(())).err(),
-        ];
-        IS_FORKED.set(false);
+        let in_child = || {
+            pretend_to_be_forked();
+            [
+                elector.health().err(),
+                elector.wait_for_leadership(None).err(),
+                elector.current_leader().err(),
+                elector.step_down(Duration::ZERO).err(),
+                elector.set_candidate(true).err(),
+                elector.stop().err(),
+                elector.run(|_| Ok(())).err(),
+            ]
+        };
+        let errors = std::thread::scope(|scope| scope.spawn(in_child).join()).expect("it does not panic");
         assert!(
             errors.iter().all(|it| it.as_ref().is_some_and(|it| it.to_string().contains("forked"))),
             "{errors:?}"

@@ -57,8 +57,6 @@ use handle::new_shared_state;
 pub(crate) use settings::Settings;
 pub(crate) use stop::{SLACK, Stopper};
 use thread::ElectorId;
-#[cfg(test)]
-pub(crate) use thread::IS_FORKED;
 pub(crate) use thread::ThreadRole;
 use warnings::Warnings;
 pub(crate) use work::WorkKind;

@@ -1,17 +1,13 @@
 //! The threads of an elector. A thread can find out which elector it belongs to, and what it does for it.
 
 use std::cell::Cell;
-use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::base::{JoinableThread, defer_on_this_thread};
+use crate::base::{JoinableThread, defer_on_this_thread, process_id};
 use crate::election::model::Error;
 
 thread_local! {
     static CURRENT: Cell<Option<(ElectorId, ThreadRole)>> = const { Cell::new(None) };
-    /// Gives the calling thread another process id, since a test cannot fork.
-    #[cfg(test)]
-    pub(crate) static IS_FORKED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Which elector a thread belongs to.
@@ -37,15 +33,12 @@ impl ElectorId {
     /// A new id.
     pub(crate) fn new() -> Self {
         static LAST: AtomicU64 = AtomicU64::new(0);
-        Self { number: LAST.fetch_add(1, Ordering::Relaxed), process: process::id() }
+        Self { number: LAST.fetch_add(1, Ordering::Relaxed), process: process_id() }
     }
 
     /// Fails in the child of a fork, where any wait for the elector's threads would never end.
     pub(crate) fn check_process(self) -> Result<(), Error> {
-        let process = process::id();
-        #[cfg(test)]
-        let process = process + u32::from(IS_FORKED.get());
-        if self.process == process { Ok(()) } else { Err(Error::forked()) }
+        if self.process == process_id() { Ok(()) } else { Err(Error::forked()) }
     }
 
     /// The calling thread's role, if the thread belongs to this elector.

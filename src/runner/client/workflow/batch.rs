@@ -2,12 +2,12 @@
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::Duration;
-use std::{fmt, process};
 
 use serde::Serialize;
 
-use crate::base::log;
+use crate::base::{log, process_id};
 use crate::runner::client::dispatch::{Dispatch, Dispatcher, SendOptions};
 use crate::runner::client::handle::Client;
 use crate::runner::client::prepare::random_bytes;
@@ -246,7 +246,7 @@ impl Batch {
         self.client.warn_of_ignored_options(task);
         let dispatcher = Dispatcher::new(&self.client, task, &self.options)?;
 
-        self.process = process::id();
+        self.process = process_id();
         // Set first, since the caller's iterator can panic.
         self.stage = BatchStage::Uncounted;
         let added = match delay {
@@ -304,7 +304,7 @@ impl Batch {
 impl Drop for Batch {
     fn drop(&mut self) {
         let id = &self.id;
-        if self.stage == BatchStage::Sealed || self.process != process::id() {
+        if self.stage == BatchStage::Sealed || self.process != process_id() {
             return;
         }
         let members = (self.stage != BatchStage::Uncounted).then_some(self.members);
@@ -367,7 +367,7 @@ impl<P> Dispatch<'_, Task<P>> {
             locks: Vec::new(),
             coalescing: BTreeMap::new(),
             stage: BatchStage::Open,
-            process: process::id(),
+            process: process_id(),
         })
     }
 }
