@@ -47,7 +47,7 @@ pub(crate) use outage::OutageGate;
 pub(crate) use panics::{caught, locked, message_of};
 pub(crate) use random::random;
 pub(crate) use setters::{SetterCalls, set_twice};
-pub(crate) use thread::JoinableThread;
+pub(crate) use thread::{JoinableThread, named_thread};
 #[cfg(feature = "runner")]
 pub(crate) use time::micros;
 pub(crate) use time::{between, from_unix_ms, from_unix_us, millis, since_epoch, unix_ms, unix_us};

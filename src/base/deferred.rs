@@ -3,12 +3,12 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
 use super::clock::Instant;
 use super::fork::PerProcess;
 use super::panics::{caught, locked};
+use super::thread::named_thread;
 
 /// How many bytes the waiting calls of one queue may hold.
 const CAPACITY: usize = 4 << 20;
@@ -86,7 +86,7 @@ impl DeferredCalls {
         }
         if !state.has_thread {
             let queue = Arc::clone(self);
-            if thread::Builder::new().name(self.thread_name.to_owned()).spawn(move || queue.run()).is_err() {
+            if named_thread(self.thread_name).spawn(move || queue.run()).is_err() {
                 drop(state);
                 caught(call).ok();
                 return true;

@@ -6,7 +6,7 @@ use std::{io, thread};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, select};
 
-use super::{Instant, caught, defer_on_this_thread};
+use super::{Instant, caught, defer_on_this_thread, named_thread};
 
 const THREAD_NAME: &str = "tr-interrupt";
 /// The pause between interrupts. It is long enough for one to end the call, since a spare one could hit the
@@ -49,7 +49,7 @@ pub(crate) fn interruptible<Owner: CallOwner, T, E>(
 
     thread::scope(|scope| {
         let (running, finished) = bounded::<()>(0);
-        let spawned = thread::Builder::new().name(THREAD_NAME.to_owned()).spawn_scoped(scope, move || {
+        let spawned = named_thread(THREAD_NAME).spawn_scoped(scope, move || {
             let _running = running;
             interrupter.run(interrupt);
         });

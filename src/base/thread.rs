@@ -1,4 +1,4 @@
-//! A thread whose end others can wait for with a time limit.
+//! Named threads, and a thread whose end others can wait for with a time limit.
 
 use std::io;
 use std::thread::{self, JoinHandle};
@@ -6,6 +6,11 @@ use std::thread::{self, JoinHandle};
 use crossbeam_channel::{Receiver, bounded};
 
 use super::fork::PerProcess;
+
+/// Prepares a thread. Linux shows 15 bytes of the name.
+pub(crate) fn named_thread(name: &str) -> thread::Builder {
+    thread::Builder::new().name(name.to_owned())
+}
 
 #[derive(Debug)]
 pub(crate) struct JoinableThread {
@@ -15,10 +20,9 @@ pub(crate) struct JoinableThread {
 }
 
 impl JoinableThread {
-    /// Linux shows 15 bytes of the name.
     pub(crate) fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<Self> {
         let (end, ended) = bounded(0);
-        let handle = thread::Builder::new().name(name.to_owned()).spawn(move || {
+        let handle = named_thread(name).spawn(move || {
             let _end = end;
             body();
         })?;

@@ -19,7 +19,6 @@ mod syntax;
 
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select, unbounded};
@@ -30,10 +29,10 @@ use self::job_table::JobTable;
 use self::job_thread::JobEvent;
 use super::args::CronOptions;
 use super::http::BoundAddress;
-use super::output::{CliError, allow_full_log, announce, io_error, report};
+use super::output::{CliError, allow_full_log, announce, io_error, report, thread_refused};
 use super::process::{EarlyExit, Reaper, STOP_SIGNALS, Signals, describe_dropped, flush_output};
-use crate::base::Instant;
 use crate::base::text::counted;
+use crate::base::{Instant, named_thread};
 use crate::election::{Error, ErrorKind, Shards, ShardsBuilder};
 use crate::jobs::RunLog;
 use crate::jobs::crontab::edition::LoadCause;
@@ -199,8 +198,7 @@ fn start_releasing(shards: Arc<Shards>) -> Result<Receiver<Result<(), Error>>, C
         // The main thread may have timed out.
         sender.send(shards.stop()).ok();
     };
-    let spawned = thread::Builder::new().name("tr-stop".to_owned()).spawn(release);
-    spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+    named_thread("tr-stop").spawn(release).map_err(thread_refused)?;
     Ok(released)
 }
 

@@ -8,12 +8,12 @@ pub(super) mod log_targets;
 pub(super) mod secrets;
 mod time;
 
+use std::env;
 use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{LazyLock, Mutex, OnceLock};
 use std::time::{Duration, SystemTime};
-use std::{env, thread};
 
 use clap::ValueEnum;
 use crossbeam_channel::{Sender, bounded, unbounded};
@@ -23,7 +23,7 @@ use log::{Level, Record};
 use self::secrets::{is_secret, redact};
 use crate::base::log::WarningLimit;
 use crate::base::text::counted;
-use crate::base::{Instant, escape_controls, locked, unix_us};
+use crate::base::{Instant, escape_controls, locked, named_thread, unix_us};
 use crate::election::{Error, ErrorKind};
 
 pub(crate) use json::JsonObject;
@@ -85,6 +85,10 @@ pub(crate) fn usage(message: impl ToString) -> CliError {
 
 pub(crate) fn io_error(action: &str, error: &io::Error) -> CliError {
     CliError::Runtime(format!("{action}: {error}"))
+}
+
+pub(crate) fn thread_refused(error: io::Error) -> CliError {
+    io_error("cannot start a thread", &error)
 }
 
 /// Sends the log to standard error, in the same layout as the lines of `campaign`.
@@ -149,7 +153,7 @@ impl StandardError {
                     drop(written);
                 }
             };
-            thread::Builder::new().name("tr-stderr".to_owned()).spawn(write).ok();
+            named_thread("tr-stderr").spawn(write).ok();
             queue
         });
         if queue.len() < Self::MAX_WAITING {

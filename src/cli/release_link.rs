@@ -1,14 +1,15 @@
 //! Noticing that a deploy has moved a link such as `/srv/shop/current`, or replaced the working directory itself. A process
 //! stays in the directory that it has entered.
 
+use std::env;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use std::{env, thread};
 
 use crossbeam_channel::{RecvTimeoutError, Sender, bounded};
 
 use super::output::report;
+use crate::base::named_thread;
 
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 
@@ -53,7 +54,7 @@ impl WorkingDirectory {
                 }
             }
         };
-        if let Err(error) = thread::Builder::new().name("tr-release".to_owned()).spawn(watch) {
+        if let Err(error) = named_thread("tr-release").spawn(watch) {
             report(&format!("the working directory is not watched: cannot start a thread: {error}"));
         }
         DirectoryWatch { _watching: watching }

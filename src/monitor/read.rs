@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::handle::{Monitor, read_queues};
 use super::scratch::is_scratch_name;
 use super::snapshot::{GroupSnapshot, Snapshot};
-use crate::base::{Instant, locked};
+use crate::base::{Instant, locked, named_thread};
 use crate::election::{self, GroupKind, Reason, RedisStore, inspect_shards};
 use crate::jobs::crontab::{CrontabRecord, read_crontab};
 use crate::records;
@@ -58,7 +58,7 @@ impl Monitor {
         thread::scope(|scope| {
             for _ in 0..helpers {
                 // If the system refuses a thread, the others read its share.
-                thread::Builder::new().name("tr-snapshot".to_owned()).spawn_scoped(scope, read).ok();
+                named_thread("tr-snapshot").spawn_scoped(scope, read).ok();
             }
             read();
         });

@@ -10,7 +10,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use super::error::Error;
-use crate::base::{Instant, JoinableThread, PerProcess, defer_on_this_thread, locked, must_defer};
+use crate::base::{
+    Instant, JoinableThread, PerProcess, defer_on_this_thread, locked, must_defer, named_thread,
+};
 use crate::redis::{Deadline, Waker};
 
 /// The longest single wait, so that no system clock overflows.
@@ -235,7 +237,7 @@ pub(crate) fn map_in_parallel<T: Sync, R: Send>(items: &[T], call: &(impl Fn(&T)
         let _defers = defers.then(defer_on_this_thread);
         map_in_parallel(second, call)
     };
-    let thread = thread::Builder::new().name("tr-call".to_owned());
+    let thread = named_thread("tr-call");
     let (rest, mut results) = run_in_parallel(thread, map_second, || map_in_parallel(first, call));
     results.extend(rest.unwrap_or_else(|panic| std::panic::resume_unwind(panic)));
     results

@@ -20,8 +20,9 @@ const EXPORTED_BY: [(&str, &[&str]); 2] =
     [("election", &["records", "checks", "jobs"]), ("runner", &["monitor"])];
 
 /// What code that only decides must not use.
-const IO_AND_CLOCKS: [&str; 14] = [
+const IO_AND_CLOCKS: [&str; 15] = [
     "crate::base::log",
+    "crate::base::named_thread",
     "crate::base::JoinableThread",
     "crate::redis",
     "crossbeam_channel",
@@ -581,6 +582,7 @@ fn there_is_one_clock() {
 fn the_rules_that_choose_a_leader_or_a_server_have_no_io_clock_thread_or_randomness() {
     let paths = [
         "crate::base::log",
+        "crate::base::named_thread",
         "crossbeam_channel",
         "Instant::now",
         "rand",

@@ -17,9 +17,10 @@ use signal_hook::flag;
 use signal_hook::iterator::{Handle, Signals};
 
 use self::lines::{CampaignLine, LineContent};
+use crate::base::named_thread;
 use crate::cli::args::CampaignOptions;
 use crate::cli::http::BoundAddress;
-use crate::cli::output::{CliError, Format, exit_with, io_error, print};
+use crate::cli::output::{CliError, Format, exit_with, io_error, print, thread_refused};
 use crate::election::{Elector, Error, Event, RedisStore};
 
 /// Contends until a signal comes.
@@ -227,7 +228,7 @@ fn exit_if_output_is_blocked() {
         process::exit(1);
     };
     // If there is no thread left, a second signal still ends the process.
-    thread::Builder::new().name("tr-exit".to_owned()).spawn(end).ok();
+    named_thread("tr-exit").spawn(end).ok();
 }
 
 /// Returns after a signal, or when the [`SignalGuard`] is dropped.
@@ -238,7 +239,7 @@ fn wait_for_signal(mut signals: Signals, is_stopping: &Arc<AtomicBool>) {
         thread::sleep(ONE_SIGNAL);
         later.store(true, Ordering::SeqCst);
     };
-    if thread::Builder::new().name("tr-signal".to_owned()).spawn(set).is_err() {
+    if named_thread("tr-signal").spawn(set).is_err() {
         is_stopping.store(true, Ordering::SeqCst);
     }
 }
@@ -248,8 +249,5 @@ fn spawn<'scope, T: Send + 'scope>(
     name: &str,
     run: impl FnOnce() -> T + Send + 'scope,
 ) -> Result<ScopedJoinHandle<'scope, T>, CliError> {
-    thread::Builder::new()
-        .name(name.to_owned())
-        .spawn_scoped(scope, run)
-        .map_err(|error| io_error("cannot start a thread", &error))
+    named_thread(name).spawn_scoped(scope, run).map_err(thread_refused)
 }

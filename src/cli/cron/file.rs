@@ -5,12 +5,13 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use std::{env, mem, thread};
+use std::{env, mem};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
 
 use super::crontab::{Crontab, read_file};
 use super::lint::report_warnings;
+use crate::base::named_thread;
 use crate::cli::args::CronOptions;
 use crate::cli::output::{CliError, announce, io_error, report};
 use crate::cli::process::Reaper;
@@ -94,7 +95,7 @@ impl<'a> CrontabFile<'a> {
             drop((linting, jobs));
             report_edit(&watched, &bytes, &replaced);
         };
-        if let Err(error) = thread::Builder::new().name("tr-file".to_owned()).spawn(follow) {
+        if let Err(error) = named_thread("tr-file").spawn(follow) {
             report(&format!("the commands were not checked: cannot start a thread: {error}"));
         }
         // Each question to a shell has a time limit of its own.

@@ -1,11 +1,12 @@
 //! The thread that a crontab's job has while its command or its notification runs.
 
+use std::io;
 use std::sync::Arc;
-use std::{io, thread};
 
 use crossbeam_channel::{Sender, bounded};
 
 use super::scheduled_job::ScheduledJob;
+use crate::base::named_thread;
 use crate::cli::output::CliError;
 use crate::cli::process::{EarlyExit, Executor, Invocation, Reaper, Signals, Term};
 use crate::election::Leadership;
@@ -47,7 +48,7 @@ impl JobThread {
     pub(super) fn spawn(self) -> io::Result<ThreadChannels> {
         let (job_sender, job_receiver) = bounded(1);
         let (signal_sender, signals) = Signals::relayed();
-        thread::Builder::new().name("tr-job".to_owned()).spawn(move || {
+        named_thread("tr-job").spawn(move || {
             if let Ok(job) = job_receiver.recv() {
                 self.run(job, &signals);
             }

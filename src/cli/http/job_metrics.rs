@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 use std::{io, thread};
 
-use crate::base::locked;
+use crate::base::{locked, named_thread};
 use crate::cli::output::log_targets;
 use crate::election::{Error, Shards, join_metrics};
 use crate::jobs::RunLog;
@@ -48,7 +48,7 @@ impl JobMetrics {
     ) -> io::Result<Self> {
         let metrics = Self::default();
         let pages = Arc::downgrade(&metrics.0);
-        thread::Builder::new().name("tr-job-metrics".to_owned()).spawn(move || {
+        named_thread("tr-job-metrics").spawn(move || {
             while pages.strong_count() > 0 {
                 refresh(&pages, &names(), &read);
                 thread::sleep(REFRESH_INTERVAL);

@@ -10,7 +10,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::message::{Request, Response};
 use super::workers::{PendingResponse, Work, Workers};
-use crate::base::Instant;
+use crate::base::{Instant, named_thread};
 
 /// How long a client may take to send its request and read an immediate response.
 const CLIENT_LIMIT: Duration = Duration::from_secs(5);
@@ -56,7 +56,7 @@ impl HttpServer {
         let (stop, stopped) = UnixStream::pair()?;
         let service = Service { handler: Box::new(handler), workers: Workers::start(workers)? };
         let serve = move || serve(&listener, &stopped, &service);
-        let thread = thread::Builder::new().name("tr-http".to_owned()).spawn(serve)?;
+        let thread = named_thread("tr-http").spawn(serve)?;
         Ok(Self { stop: Some(stop), thread: Some(thread) })
     }
 }

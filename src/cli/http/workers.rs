@@ -2,12 +2,11 @@
 
 use std::io::{self, Read};
 use std::os::unix::net::UnixStream;
-use std::thread;
 
 use crossbeam_channel::{Receiver, Sender, bounded, select};
 
 use super::message::Response;
-use crate::base::caught;
+use crate::base::{caught, named_thread};
 
 /// How many requests may wait for a thread.
 const BACKLOG: usize = 32;
@@ -38,7 +37,7 @@ impl Workers {
         for _ in 0..count {
             let (thread, own) = bounded(0);
             let waiting = waiting.clone();
-            thread::Builder::new().name("tr-http-worker".to_owned()).spawn(move || serve(&own, &waiting))?;
+            named_thread("tr-http-worker").spawn(move || serve(&own, &waiting))?;
             threads.push(thread);
         }
         Ok(Self { threads, backlog })

@@ -9,14 +9,13 @@ use std::io::{self, BufRead, BufReader, PipeReader, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::process::Command;
 use std::sync::{Arc, Mutex};
-use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use self::line_buffer::LineBuffer;
 use self::passage::Passage;
-use crate::base::{Instant, locked};
+use crate::base::{Instant, locked, named_thread};
 
 const KEPT_BYTES: usize = 4096;
 /// A longer line is printed in pieces.
@@ -67,7 +66,7 @@ impl Capture {
             let passage = Arc::clone(passage);
             let prefix = prefix.to_owned();
             let running = Sender::clone(&running);
-            thread::Builder::new().name("tr-output".to_owned()).spawn(move || {
+            named_thread("tr-output").spawn(move || {
                 match direct {
                     Some(target) => passage.copy(reader, &target, |piece| locked(&tail).keep(piece)),
                     None => copy_lines(reader, &prefix, &tail, buffer),

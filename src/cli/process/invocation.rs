@@ -1,5 +1,6 @@
 //! A command with everything that is needed to start and stop it.
 
+use std::env;
 use std::ffi::{OsStr, OsString};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -8,13 +9,12 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
-use std::{env, thread};
 
 use sha1::{Digest, Sha1};
 
 use super::background::Background;
-use crate::base::Instant;
 use crate::base::text::rfc3339;
+use crate::base::{Instant, named_thread};
 
 #[derive(Clone)]
 pub(crate) struct Invocation {
@@ -69,7 +69,7 @@ impl Invocation {
         if !input.is_empty() {
             // It fails if the command ends without reading it all.
             let write = move || _ = writer.write_all(input.as_bytes());
-            thread::Builder::new().name("tr-input".to_owned()).spawn(write)?;
+            named_thread("tr-input").spawn(write)?;
         }
         Ok(Some(reader.into()))
     }

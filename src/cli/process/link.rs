@@ -6,7 +6,6 @@ use std::os::fd::{AsFd, BorrowedFd};
 use std::os::unix::net::UnixStream;
 use std::process::Stdio;
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
@@ -17,6 +16,7 @@ use rustix::net::{
 };
 
 use super::protocol::{Message, Order};
+use crate::base::named_thread;
 use crate::cli::output;
 
 /// If the keeper is suspended for long, orders are dropped rather than waited for.
@@ -40,7 +40,7 @@ impl KeeperLink {
         let (sender, messages) = unbounded();
         let socket = Arc::new(socket);
         let reader = Arc::clone(&socket);
-        thread::Builder::new().name("tr-keeper".to_owned()).spawn(move || {
+        named_thread("tr-keeper").spawn(move || {
             for line in BufReader::new(&*reader).lines().map_while(Result::ok) {
                 match Message::parse(&line) {
                     Some(message) => _ = sender.send(message),

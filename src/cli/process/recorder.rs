@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use super::signals::Signals;
-use crate::base::{Backoff, Instant};
+use crate::base::{Backoff, Instant, named_thread};
 use crate::cli::output::{log_targets, report_repeated};
 use crate::election::{Error, ErrorKind, Leadership};
 use crate::jobs::RunLog;
@@ -101,7 +101,7 @@ impl RunRecorder {
                 }
             };
             // If the system refuses a thread, the end of the run makes the next attempt.
-            thread::Builder::new().name("tr-record".to_owned()).spawn_scoped(scope, retry).ok();
+            named_thread("tr-record").spawn_scoped(scope, retry).ok();
             run()
         })
     }

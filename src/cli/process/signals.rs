@@ -1,11 +1,11 @@
 //! The signals that `run` handles, and what they mean while no command is running.
 
 use std::cell::Cell;
+use std::io;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 use std::sync::Arc;
 use std::time::Duration;
-use std::{io, thread};
 
 use crossbeam_channel::{Receiver, RecvError, Sender, bounded, select, unbounded};
 use rustix::process::{Signal, getpid};
@@ -16,8 +16,8 @@ use signal_hook::{flag, iterator};
 
 use super::exit::EarlyExit;
 use super::{descendants, terminal};
-use crate::base::Instant;
-use crate::cli::output::{CliError, io_error, report};
+use crate::base::{Instant, named_thread};
+use crate::cli::output::{CliError, report, thread_refused};
 use crate::jobs::planner::RunEnding;
 
 /// These stop the command, and then this process.
@@ -65,7 +65,7 @@ impl Signals {
         let mut signals = iterator::Signals::new(handled)?;
         let (sender, incoming) = unbounded();
         let relay = move || signals.forever().for_each(|signal| _ = sender.send(signal));
-        thread::Builder::new().name("tr-signals".to_owned()).spawn(relay)?;
+        named_thread("tr-signals").spawn(relay)?;
         Ok(Self {
             incoming,
             had_terminal: terminal::exists(),
@@ -146,9 +146,7 @@ impl Signals {
         call: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, EarlyExit> {
         let (sender, result) = bounded(1);
-        let spawned =
-            thread::Builder::new().name("tr-call".to_owned()).spawn(move || _ = sender.send(call()));
-        spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+        named_thread("tr-call").spawn(move || _ = sender.send(call())).map_err(thread_refused)?;
         self.wait(&result, Duration::MAX)?
             .ok_or_else(|| CliError::Runtime("a thread has panicked".to_owned()).into())
     }

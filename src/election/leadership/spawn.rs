@@ -3,11 +3,9 @@
 //! A *run of `every`* is one call of the user's periodic job. It includes the jobs that it spawns: it waits for them,
 //! and does not count as successful if one notes a *setback*. Outside such a run, noting a setback does nothing.
 
-use std::thread;
-
 use super::heartbeat::Heartbeat;
 use super::{Leadership, Setback};
-use crate::base::caught;
+use crate::base::{caught, named_thread};
 use crate::election::model::{Error, WorkResult};
 
 const THREAD_NAME: &str = "tr-spawn";
@@ -121,7 +119,7 @@ impl Leadership {
 
 /// For a term that was made for a test, and so has no elector to own the thread.
 fn spawn_detached(body: impl FnOnce() + Send + 'static) -> Result<(), Error> {
-    match thread::Builder::new().name(THREAD_NAME.to_owned()).spawn(body) {
+    match named_thread(THREAD_NAME).spawn(body) {
         Ok(_) => Ok(()),
         Err(error) => Err(Error::thread_refused(THREAD_NAME, error)),
     }

@@ -10,11 +10,10 @@ use std::io;
 use std::net::{IpAddr, Shutdown, SocketAddr, ToSocketAddrs};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, Weak};
-use std::thread;
 use std::time::Duration;
 
 use crate::base::os::{PairEnd, socket_pair};
-use crate::base::{Instant, PerProcess, locked, log};
+use crate::base::{Instant, PerProcess, locked, log, named_thread};
 use crate::redis::deadline::Deadline;
 use crate::redis::error::CallError;
 
@@ -152,7 +151,7 @@ impl<T: Send + Sync + 'static> RunningLookup<T> {
             let _guard = guard;
             slot.get_or_init(|| Returned { value: function().map_err(Arc::new), at: Instant::now() });
         };
-        thread::Builder::new().name(thread.to_owned()).spawn(run).map_err(not_started)?;
+        named_thread(thread).spawn(run).map_err(not_started)?;
         Ok(Arc::new(Self { ended, result }))
     }
 
@@ -396,6 +395,8 @@ impl Names {
 
 #[cfg(test)]
 mod tests {
+    use std::thread;
+
     use super::*;
     use crate::base::pretend_to_be_forked;
 

@@ -1,13 +1,13 @@
 //! The background threads of an endpoint under Sentinel. Each repeats one short operation until it is dropped.
 
 use std::sync::{Arc, Mutex};
-use std::thread::{self, JoinHandle};
+use std::thread::JoinHandle;
 use std::time::Duration;
 use std::{fmt, io};
 
 use crossbeam_channel::{Sender, bounded};
 
-use crate::base::{Instant, defer_on_this_thread, locked, log};
+use crate::base::{Instant, defer_on_this_thread, locked, log, named_thread};
 use crate::redis::connect::lookup::Lookups;
 use crate::redis::deadline::{Deadline, Waker};
 
@@ -87,7 +87,7 @@ impl Poller {
         let end = Deadline::new(Instant::NEVER, &Waker::new()?);
         let deadline = end.clone();
         let (wake, woken) = bounded(1);
-        let thread = thread::Builder::new().name("tr-sentinel".to_owned()).spawn(move || {
+        let thread = named_thread("tr-sentinel").spawn(move || {
             let _defers = defer_on_this_thread();
             loop {
                 // A timeout and a message both end the pause.

@@ -5,7 +5,7 @@
 //! queue if it runs its tasks.
 
 use std::collections::HashSet;
-use std::thread::{self, Scope};
+use std::thread::Scope;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
@@ -13,7 +13,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use super::queues::QueueChores;
 use super::refused::PAUSE_FACTOR;
 use super::term::{Chores, LeaderTerm};
-use crate::base::{Instant, caught, defer_on_this_thread};
+use crate::base::{Instant, caught, defer_on_this_thread, named_thread};
 use crate::election::{Leadership, LockoutWatch};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::settings::Queue;
@@ -115,8 +115,8 @@ impl<'scope, 'env> QueueThreads<'scope, 'env> {
         // An invalid name stays known, so it is reported once.
         let store = main.sibling(queue)?;
         let queue_thread = self.template.clone();
-        let builder = thread::Builder::new().name("tr-chores".to_owned());
-        if let Err(error) = builder.spawn_scoped(self.scope, move || queue_thread.run(&store)) {
+        let run = move || queue_thread.run(&store);
+        if let Err(error) = named_thread("tr-chores").spawn_scoped(self.scope, run) {
             self.known.remove(&name);
             return Err(Error::system(&format!("a thread for the chores of queue {name:?}"), error));
         }

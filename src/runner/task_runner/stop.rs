@@ -7,7 +7,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::{RunnerThreads, TaskRunner};
 use crate::base::text::counted;
-use crate::base::{Instant, locked, log, millis};
+use crate::base::{Instant, locked, log, millis, named_thread};
 use crate::runner::backoff::LONGEST_PAUSE;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::BoundedConnection;
@@ -185,8 +185,7 @@ impl TaskRunner {
             stop_tasks();
             Ok(stopped)
         } else {
-            let thread = std::thread::Builder::new().name("tr-stop".to_owned());
-            run_in_parallel(thread, || elector.stop(), stop_tasks).0
+            run_in_parallel(named_thread("tr-stop"), || elector.stop(), stop_tasks).0
         };
         match stopped {
             Ok(stopped) => errors.extend(stopped.err().map(Error::from)),

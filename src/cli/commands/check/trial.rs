@@ -8,9 +8,9 @@ use crossbeam_channel::{Receiver, Sender, unbounded};
 
 use super::scratch::ScratchGroup;
 use super::steps::{Producer, STEPS, Sent};
-use crate::base::Instant;
+use crate::base::{Instant, named_thread};
 use crate::checks::Finding;
-use crate::cli::output::{CliError, io_error, report};
+use crate::cli::output::{CliError, io_error, report, thread_refused};
 use crate::cli::process::{EarlyExit, Signals};
 use crate::election::RedisStore;
 use crate::runner::TaskRunner;
@@ -128,8 +128,7 @@ fn spawn<T: Send + 'static>(
 ) -> Result<Receiver<T>, CliError> {
     let group = Arc::clone(group);
     let (sender, receiver) = unbounded();
-    let spawned = thread::Builder::new().name("tr-check".to_owned()).spawn(move || body(&group, sender));
-    spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+    named_thread("tr-check").spawn(move || body(&group, sender)).map_err(thread_refused)?;
     Ok(receiver)
 }
 

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, bounded};
 
-use crate::base::{Instant, escape_controls, locked};
+use crate::base::{Instant, escape_controls, locked, named_thread};
 use crate::cli::output::secrets::redact;
-use crate::cli::output::{CliError, Layout, io_error, print};
+use crate::cli::output::{CliError, Layout, io_error, print, thread_refused};
 
 /// How often progress is redrawn on a terminal.
 const REDRAW_EVERY: Duration = Duration::from_millis(500);
@@ -38,10 +38,7 @@ impl Console {
                 }
                 locked(&console.progress).erase();
             };
-            thread::Builder::new()
-                .name("tr-progress".to_owned())
-                .spawn_scoped(scope, show_progress)
-                .map_err(|error| io_error("cannot start a thread", &error))?;
+            named_thread("tr-progress").spawn_scoped(scope, show_progress).map_err(thread_refused)?;
             command(console)
         })
     }

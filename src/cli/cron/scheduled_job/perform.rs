@@ -7,9 +7,9 @@ use crossbeam_channel::bounded;
 
 use super::watch::ActiveRun;
 use super::{RETRY_PAUSE, ScheduledJob};
-use crate::base::Instant;
 use crate::base::text::rfc3339;
-use crate::cli::output::{CliError, io_error};
+use crate::base::{Instant, named_thread};
+use crate::cli::output::{CliError, thread_refused};
 use crate::cli::process::{Background, EarlyExit, Executor, Term, ended_run};
 use crate::jobs::planner::{DueRun, FinishedRun, LateResult, RunEnding, RunResult, Start, Work};
 use crate::jobs::run_log::{EndedRun, JobChange};
@@ -138,8 +138,7 @@ impl ScheduledJob {
             };
 
             let watch = move || self.watch(active, &ended, &abort, notify);
-            let spawned = thread::Builder::new().name("tr-watch".to_owned()).spawn_scoped(scope, watch);
-            spawned.map_err(|error| io_error("cannot start a thread", &error))?;
+            named_thread("tr-watch").spawn_scoped(scope, watch).map_err(thread_refused)?;
 
             executor.rewind_input();
             executor.execute(term, active.planned.map(|run| run.due), aborts)

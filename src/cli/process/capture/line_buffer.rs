@@ -5,10 +5,9 @@ use std::fs::File;
 use std::io::{self, Write};
 use std::os::fd::BorrowedFd;
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::Duration;
 
-use crate::base::{Instant, locked};
+use crate::base::{Instant, locked, named_thread};
 
 const MAX_BYTES: usize = 4 << 20;
 /// The memory that a line takes besides its text.
@@ -39,7 +38,7 @@ impl LineBuffer {
         let mut state = locked(&self.state);
         if !state.has_writer {
             let target = File::from(target.try_clone_to_owned()?);
-            thread::Builder::new().name("tr-lines".to_owned()).spawn(move || self.write_to(target))?;
+            named_thread("tr-lines").spawn(move || self.write_to(target))?;
             state.has_writer = true;
         }
         Ok(())
@@ -97,6 +96,8 @@ impl LineBuffer {
 
 #[cfg(test)]
 mod tests {
+    use std::thread;
+
     use std::os::fd::AsFd;
 
     use super::*;

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::thread;
 use std::time::Duration;
 
-use crate::base::{Instant, locked, log};
+use crate::base::{Instant, locked, log, named_thread};
 use crate::redis::{CallError, ErrorClass, Outcome};
 use crate::runner::error::Error;
 use crate::runner::shared::wakeups::Wakeup;
@@ -50,8 +49,7 @@ impl EndListener {
         if !waiters.has_thread {
             let (listener, subscriber, stop) =
                 (Arc::clone(self), Subscriber::to_results(store)?, Arc::clone(stop));
-            let thread = thread::Builder::new().name("tr-results".to_owned());
-            thread
+            named_thread("tr-results")
                 .spawn(move || listener.listen(subscriber, &stop))
                 .map_err(|error| Error::system("a thread", error))?;
             waiters.has_thread = true;
