@@ -10,7 +10,7 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock, Mutex};
 use std::time::Duration;
 
@@ -223,6 +223,17 @@ pub(crate) fn flushing<T>(stop: impl FnOnce() -> T) -> T {
 /// How many messages this process has dropped.
 pub(crate) fn dropped() -> u64 {
     DROPPED.load(Ordering::Relaxed)
+}
+
+/// Whether a warning has been logged. It has no lock, so a forked child can use it.
+#[derive(Debug, Default)]
+pub(crate) struct WarningFlag(AtomicBool);
+
+impl WarningFlag {
+    /// Sets the flag, and returns true only to the first caller. So check it after all other conditions.
+    pub(crate) fn is_first(&self) -> bool {
+        !self.0.swap(true, Ordering::Relaxed)
+    }
 }
 
 /// The names that a warning has been logged for.

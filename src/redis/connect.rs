@@ -8,7 +8,6 @@ mod sentinel;
 
 #[cfg(feature = "tls")]
 use std::io;
-use std::mem;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -89,7 +88,7 @@ pub(super) struct Connected {
     /// When to check that the host name still points to this server. Never if there is no name.
     pub(super) check_name_at: Instant,
     /// Whether it was logged that the name's new address does not work.
-    has_warned_of_name: bool,
+    name_warning: log::WarningFlag,
     /// What it has logged in with.
     credentials: Option<Credentials>,
     /// When to check whether those have been replaced. Never if they have no lifetime.
@@ -103,14 +102,14 @@ pub(super) struct Connected {
     /// Whether the last such check ended before the credentials arrived.
     is_user_check_unfinished: bool,
     /// Whether it was logged that new credentials could not log in.
-    has_warned_of_login: bool,
+    login_warning: log::WarningFlag,
     pub(super) scripts: SentScripts,
 }
 
 impl Connected {
     /// Logs once that this connection could not move to a new login, unless the move was cut short, as by a stop.
-    pub(super) fn warn_of_login(&mut self, how: &str, error: &CallError, deadline: &Deadline) {
-        if !deadline.is_operation_over() && !mem::replace(&mut self.has_warned_of_login, true) {
+    pub(super) fn warn_of_login(&self, how: &str, error: &CallError, deadline: &Deadline) {
+        if !deadline.is_operation_over() && self.login_warning.is_first() {
             log::warn!("could not log in {how}, so the old one stays in use: {error}");
         }
     }
@@ -167,8 +166,7 @@ impl Connector {
                 Some(new)
             }
             Err(error) => {
-                if !old.has_warned_of_name {
-                    old.has_warned_of_name = true;
+                if old.name_warning.is_first() {
                     log::warn!("{host} no longer points to {peer}, which stays in use for now: {error}");
                 }
                 None
@@ -268,7 +266,7 @@ impl Connector {
             is_cluster: self.endpoint.is_cluster(),
             may_be_proxy: matches!(&self.endpoint.topology, Topology::Cluster(map) if map.node_count() == 1),
             rights: self.usage.rights,
-            has_warned_of_role: &self.endpoint.has_warned_of_role,
+            role_warning: &self.endpoint.role_warning,
         }
     }
 
@@ -307,14 +305,14 @@ impl Connector {
                 address: address.clone(),
                 round_trip: began.elapsed(),
                 check_name_at,
-                has_warned_of_name: false,
+                name_warning: log::WarningFlag::default(),
                 credentials: server.credentials.clone(),
                 check_login_at: next_login_check(server.credentials.as_ref()),
                 is_reused: false,
                 was_denied: false,
                 check_user_at: Instant::now(),
                 is_user_check_unfinished: false,
-                has_warned_of_login: false,
+                login_warning: log::WarningFlag::default(),
                 scripts: SentScripts::new(&self.endpoint.digests),
             })
         })

@@ -9,9 +9,6 @@ pub(super) mod url;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
-#[cfg(feature = "tls")]
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use self::cluster::ClusterMap;
@@ -24,7 +21,6 @@ use super::connect::lookup::Resolver;
 use super::deadline::Deadline;
 #[cfg(feature = "tls")]
 use super::wire::tls::{TlsSettings, Verification};
-#[cfg(feature = "tls")]
 use crate::base::log;
 
 /// How often each Sentinel is asked for the primary. Polling needs no permission beyond those for connecting, and cannot
@@ -43,11 +39,11 @@ pub(crate) struct Endpoint {
     #[cfg(feature = "tls")]
     pub(super) tls: TlsSettings,
     #[cfg(feature = "tls")]
-    has_warned_of_opt_out: Arc<AtomicBool>,
+    opt_out_warning: Arc<log::WarningFlag>,
     /// Used instead of the URL's user and password.
     pub(super) login: Option<Arc<Login>>,
     /// Whether it was logged that a server does not say if it is a primary.
-    pub(super) has_warned_of_role: Arc<AtomicBool>,
+    pub(super) role_warning: Arc<log::WarningFlag>,
     pub(super) digests: Arc<ScriptDigests>,
     /// How all keys and channels begin, if the user has chosen that. Callers add it; only advice here uses it.
     key_prefix: Option<Arc<str>>,
@@ -156,9 +152,9 @@ impl Endpoint {
             #[cfg(feature = "tls")]
             tls: TlsSettings::default(),
             #[cfg(feature = "tls")]
-            has_warned_of_opt_out: Arc::default(),
+            opt_out_warning: Arc::default(),
             login: None,
-            has_warned_of_role: Arc::default(),
+            role_warning: Arc::default(),
             digests: Arc::default(),
             key_prefix: None,
         }
@@ -189,7 +185,7 @@ impl Endpoint {
     pub(crate) fn with_tls(mut self, tls: TlsSettings) -> Self {
         self.tls = tls;
         self.server.tls = true;
-        self.has_warned_of_opt_out = Arc::default();
+        self.opt_out_warning = Arc::default();
         self.with_own_pollers()
     }
 
@@ -197,7 +193,7 @@ impl Endpoint {
     #[cfg(feature = "tls")]
     pub(super) fn verification(&self, address: &Address) -> Verification<'_> {
         let is_off = self.server.insecure && !self.tls.has_authorities();
-        if self.server.insecure && !self.has_warned_of_opt_out.swap(true, Ordering::Relaxed) {
+        if self.server.insecure && self.opt_out_warning.is_first() {
             match is_off {
                 true => log::warn!(
                     "certificate verification is off for {address}, so anyone on the network path can pose as the \

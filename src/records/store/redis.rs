@@ -81,7 +81,7 @@ struct Fallback {
     is_in_use: bool,
     /// When the first of the reads that have timed out in a row ended.
     slow_since: Option<Instant>,
-    has_warned: bool,
+    warning: log::WarningFlag,
 }
 
 impl Fallback {
@@ -102,8 +102,7 @@ impl Fallback {
 
         self.is_in_use = true;
         // One failed connect is not worth a mail from cron.
-        if !self.has_warned && (was_in_use || error.class() == ErrorClass::Permanent) {
-            self.has_warned = true;
+        if (was_in_use || error.class() == ErrorClass::Permanent) && self.warning.is_first() {
             log::warn!("runs are recorded over the election's connection, because a new one fails: {error}");
         }
         Ok(value)
@@ -164,7 +163,7 @@ impl RecordSession for RedisRecords {
             leadership: leadership.clone(),
             is_in_use: false,
             slow_since: None,
-            has_warned: false,
+            warning: log::WarningFlag::default(),
         });
     }
 

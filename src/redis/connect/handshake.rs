@@ -1,7 +1,6 @@
 //! The first commands on a new connection: log in, choose the database, and make sure that the server is the right one.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use redis::{Cmd, ServerError, Value, cmd};
 
@@ -32,7 +31,7 @@ pub(in crate::redis) struct Handshake<'a> {
     pub(in crate::redis) may_be_proxy: bool,
     pub(in crate::redis) rights: &'static Rights,
     /// Whether it was logged that a server does not say if it is a primary, or is taken for a proxy.
-    pub(in crate::redis) has_warned_of_role: &'a AtomicBool,
+    pub(in crate::redis) role_warning: &'a log::WarningFlag,
 }
 
 impl Handshake<'_> {
@@ -159,7 +158,7 @@ impl Handshake<'_> {
                 if !is_unavailable(&error) {
                     return Err(refused);
                 }
-                if !self.has_warned_of_role.swap(true, Ordering::Relaxed) {
+                if self.role_warning.is_first() {
                     log::warn!("{refused}; whether this server is a primary is unknown");
                 }
                 return Ok(());
@@ -183,7 +182,7 @@ impl Handshake<'_> {
             (Some("standalone"), true) if !self.may_be_proxy => {
                 "is not a Redis Cluster node; use RedisStore::open and a redis:// URL"
             }
-            (Some("standalone"), true) if !self.has_warned_of_role.swap(true, Ordering::Relaxed) => {
+            (Some("standalone"), true) if self.role_warning.is_first() => {
                 log::warn!(
                     "{} is not a Redis Cluster node, so it is treated as a sharded proxy; every process of a group must \
                      use redis-cluster:// for it, or all must use redis:// if it is a single server",

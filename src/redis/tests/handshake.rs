@@ -3,7 +3,6 @@
 use std::io::Write;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
-use std::sync::atomic::AtomicBool;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
@@ -77,7 +76,7 @@ proptest! {
             is_cluster: false,
             may_be_proxy: false,
             rights: USAGE.rights,
-            has_warned_of_role: &AtomicBool::new(false),
+            role_warning: &crate::base::log::WarningFlag::default(),
         };
         match handshake.log_in() {
             Ok(_) => {

@@ -27,7 +27,7 @@ pub(super) struct AutoscaleChore {
     /// The decision in force.
     workers: Option<u32>,
     warned_at: Option<Instant>,
-    has_warned_of_sharing: bool,
+    sharing_warning: log::WarningFlag,
 }
 
 /// How many runs of each task had ended at one time.
@@ -45,7 +45,7 @@ impl AutoscaleChore {
             last_count: None,
             workers: None,
             warned_at: None,
-            has_warned_of_sharing: false,
+            sharing_warning: log::WarningFlag::default(),
         }
     }
 
@@ -145,10 +145,9 @@ impl AutoscaleChore {
         let lasts = SHARED_FOR.max(2 * term.chores.settings.decide_every);
         let shared = term.session.capacity().share_with_go(&term.fence, workers, lasts);
         if let Err(ChoreError::Failed(error)) = shared
-            && !self.has_warned_of_sharing
             && !term.chores.exiting.is_set()
+            && self.sharing_warning.is_first()
         {
-            self.has_warned_of_sharing = true;
             log::warn!("{error}; this matters only if the group has Go instances");
         }
     }

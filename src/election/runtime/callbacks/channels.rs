@@ -46,7 +46,7 @@ pub(crate) fn elector_channels(group: &str) -> (EventSenders, EventReceivers) {
         group: group.to_owned(),
         wants_demotions: Arc::default(),
         was_promotion_received: false,
-        has_warned: false,
+        missed_demotion_warning: log::WarningFlag::default(),
         has_read_promotions: false,
         read_by: Instant::NEVER,
     };
@@ -69,7 +69,7 @@ struct ElectorChannels {
     wants_demotions: Arc<AtomicBool>,
     /// Whether the user received the promotion of the last term that has ended.
     was_promotion_received: bool,
-    has_warned: bool,
+    missed_demotion_warning: log::WarningFlag,
     /// Whether the user received the promotion of any term that has ended.
     has_read_promotions: bool,
     /// When to warn if the present promotion is still unread.
@@ -123,11 +123,10 @@ impl ElectorChannels {
     /// Warns once if the program may have started a job on a promotion, and needed this demotion to stop it.
     fn warn_of_missed_demotion(&mut self, missed: &Demotion) {
         let may_need_it = self.was_promotion_received && self.wants_demotions.load(Ordering::Relaxed);
-        if !may_need_it || self.has_warned {
+        if !may_need_it || !self.missed_demotion_warning.is_first() {
             return;
         }
 
-        self.has_warned = true;
         log::warn!(
             "group {:?}: the demotion of token {} was not received from on_demote() before the next promotion replaced it, \
              so a job that starts on each promotion may run twice; use events(), which has every change in order",

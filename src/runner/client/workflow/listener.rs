@@ -67,7 +67,7 @@ impl EndListener {
     }
 
     fn listen(self: Arc<Self>, mut subscriber: Subscriber, stop: &StopSignal) {
-        let mut has_warned = false;
+        let warning = log::WarningFlag::default();
         subscriber.listen(stop, CHECK_EVERY, |notification| {
             match notification {
                 Notification::Subscribed => self.waiters().wake_all(),
@@ -77,7 +77,7 @@ impl EndListener {
                 }
                 Notification::Failed(error) => {
                     self.waiters().note_failure(&error);
-                    if !std::mem::replace(&mut has_warned, true) {
+                    if warning.is_first() {
                         log::warn!("could not listen for results, so they may arrive seconds late: {error}");
                     }
                 }

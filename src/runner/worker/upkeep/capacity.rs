@@ -30,7 +30,7 @@ pub(super) struct KnownCapacity {
     has_lapsed: bool,
     /// What the present Go leader has decided. Only `autoscale` reads it.
     from_go: Option<u32>,
-    has_warned_of_excess: bool,
+    excess_warning: log::WarningFlag,
     /// Since when another Rust instance has led without a decision.
     undecided_since: Option<Instant>,
     has_warned_of_leader: bool,
@@ -152,13 +152,12 @@ impl KnownCapacity {
     }
 
     /// Warns once if a bound that the user has not set cuts a decision short.
-    fn warn_of_excess(&mut self, instance: &Instance) {
+    fn warn_of_excess(&self, instance: &Instance) {
         let Settings { workers, max_workers, .. } = *instance.settings;
         let Some(decided) = self.decided() else { return };
-        if decided <= workers || max_workers.is_some() || self.has_warned_of_excess {
+        if decided <= workers || max_workers.is_some() || !self.excess_warning.is_first() {
             return;
         }
-        self.has_warned_of_excess = true;
         log::warn!(
             "group {:?}: the leader has decided on {decided} workers, but this instance runs {workers}, because \
              max_workers defaults to workers; set max_workers to allow more",
