@@ -4,8 +4,15 @@
 //! for the time until a decision notices them. The need exceeds the present pool only if that would start them later.
 //! The group runs the highest need of the last twelve decisions, so it grows at once and shrinks late.
 //!
-//! Each queue's tasks are divided evenly among the instances that serve it, so tasks and workers come in fractions. Times are
-//! in seconds.
+//! [`need`] is that rule. Four corrections cover the loads for which it gives too few workers:
+//!
+//! - [`busy_if_uneven`]: an instance is dead or has a lower maximum.
+//! - [`is_last_chance`]: the run time is unknown, and tasks are about to miss the target.
+//! - [`with_free_worker`]: capped queues would fill the pool.
+//! - [`Autoscaler::kept_for_unreadable_queues`]: a part of the load cannot be seen.
+//!
+//! The rest of the file measures the load. Each queue's tasks are divided evenly among the instances that
+//! serve it, so tasks and workers come in fractions. Times are in seconds.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -85,7 +92,7 @@ impl Autoscaler {
             needs: inherited.into_iter().collect(),
             shortfalls: 0,
             no_end_for: Duration::ZERO,
-            last_informed: inherited.unwrap_or(0),
+            last_informed: 0,
             uninformed_decisions: 0,
         }
     }
@@ -98,27 +105,17 @@ impl Autoscaler {
             _ => self.workers(),
         };
         let instances = InstanceLoad::all(&seen.queues, current);
-        let busy = instances.iter().map(InstanceLoad::busy).sum();
-        let run_time = self.run_time(seen, busy);
-        let pace = Pace {
-            run_time,
-            busy_without_end: busy * self.no_end_for.as_secs_f64(),
-            within: self.options.target_wait.as_secs_f64() / 2.0,
-            interval: seen.interval.as_secs_f64(),
-            throughput: &seen.throughput,
-        };
+        let pace = self.pace(seen, instances.iter().map(InstanceLoad::busy).sum());
 
         // All instances get one number, so the highest need counts.
         let range_end = *self.options.workers.end();
         let maximum = seen.max_workers.unwrap_or(range_end);
-        self.uninformed_decisions = if seen.is_incomplete { self.uninformed_decisions + 1 } else { 0 };
-        let keeps_workers = (1..=UNREADABLE_WINDOW).contains(&self.uninformed_decisions);
-        let mut highest = if keeps_workers { self.last_informed } else { 0 };
+        let mut highest = self.kept_for_unreadable_queues(seen);
         let mut is_short = false;
         for instance in &instances {
-            let need = instance.need(&pace, current);
+            let need = need(instance, &pace, current);
             is_short |= need > maximum && instance.misses_target(&pace);
-            highest = highest.max(instance.with_free_worker(need, &pace, range_end));
+            highest = highest.max(with_free_worker(need, instance, &pace, range_end));
         }
 
         if self.needs.len() == WINDOW {
@@ -126,9 +123,6 @@ impl Autoscaler {
         }
         self.needs.push_back(highest);
         self.shortfalls = if is_short { self.shortfalls + 1 } else { 0 };
-        if !seen.is_incomplete {
-            self.last_informed = self.workers();
-        }
 
         let busy: f64 = instances.iter().map(|instance| instance.busy().min(maximum.into())).sum();
         let waiting: f64 =
@@ -142,27 +136,95 @@ impl Autoscaler {
         }
     }
 
-    /// The run time that this many busy workers have just achieved, by Little's law. Unlike an average of the runs that have
-    /// ended, it rises as soon as long tasks occupy the workers. If no run has ended, the present ones are taken to end now.
-    fn run_time(&mut self, seen: &Observation, busy: f64) -> f64 {
+    /// Measures the run time that this many busy workers have just achieved, by Little's law. Unlike an
+    /// average of the runs that have ended, it rises as soon as long tasks occupy the workers. If no run has
+    /// ended, the present ones are taken to end now.
+    fn pace<'a>(&mut self, seen: &'a Observation, busy: f64) -> Pace<'a> {
         let throughput: f64 = seen.throughput.values().sum();
         if throughput > 0.0 || busy == 0.0 {
             self.no_end_for = Duration::ZERO;
+        } else if seen.inherited_average.is_none() {
+            self.no_end_for += seen.interval;
         }
-        if throughput > 0.0 {
-            return busy / throughput;
+        let assumed = seen.inherited_average.unwrap_or(self.no_end_for);
+        Pace {
+            run_time: if throughput > 0.0 { busy / throughput } else { assumed.as_secs_f64() },
+            busy_without_end: busy * self.no_end_for.as_secs_f64(),
+            within: self.options.target_wait.as_secs_f64() / 2.0,
+            interval: seen.interval.as_secs_f64(),
+            throughput: &seen.throughput,
         }
-        if let Some(average) = seen.inherited_average {
-            return average.as_secs_f64();
-        }
-        self.no_end_for += seen.interval;
-        self.no_end_for.as_secs_f64()
     }
 
     /// The highest recent need, within the range.
     fn workers(&self) -> u32 {
         let highest = self.needs.iter().copied().max().unwrap_or(0);
         highest.clamp(*self.options.workers.start(), *self.options.workers.end())
+    }
+}
+
+/// The rule: an instance's busy workers and the further ones, but no more than the `current` decision while
+/// that is fast enough.
+fn need(instance: &InstanceLoad<'_>, pace: &Pace<'_>, current: u32) -> u32 {
+    let demands = || instance.demands.iter();
+    let busy = demands().map(|demand| busy_if_uneven(demand, pace, current)).fold(instance.busy(), f64::max);
+    let further: f64 = demands().map(|demand| demand.further_workers(pace)).sum();
+    let usable: f64 = demands().map(Demand::most_workers).sum();
+    let need = whole_workers(usable.min(busy + further));
+
+    let would_be_late = instance.longest_wait(pace) + pace.interval >= pace.within;
+    if would_be_late { need } else { need.min(current) }
+}
+
+/// Correction: how many workers count as busy because this queue's tasks have waited long.
+///
+/// If another instance is dead or has a lower maximum, this one is full although its even part of the tasks
+/// leaves workers idle. Only the wait shows that. So the whole pool counts as busy after half the target, and
+/// twice the pool after a missed target.
+fn busy_if_uneven(demand: &Demand<'_>, pace: &Pace<'_>, current: u32) -> f64 {
+    let could_grow = demand.startable() > 0.0 && demand.queue.cap() > current;
+    let pools = if demand.waited() > 2.0 * pace.within { 2.0 } else { 1.0 };
+    // The rule adds its further workers, which count against its cap too.
+    let within_cap = f64::from(demand.queue.cap()) - demand.further_workers(pace);
+    if could_grow && demand.waited() > pace.within { within_cap.min(pools * f64::from(current)) } else { 0.0 }
+}
+
+/// Correction: whether each waiting task gets a worker of its own, whatever the run time seems to be.
+///
+/// While no run ends, the run time is only a lower bound. The next decision would know more, but it would
+/// come after the target.
+fn is_last_chance(demand: &Demand<'_>, pace: &Pace<'_>) -> bool {
+    pace.busy_without_end > 0.0 && demand.waited() + pace.interval >= 2.0 * pace.within
+}
+
+/// Correction: adds a worker for the other queues if capped ones would take all of `need`.
+///
+/// A cap is meant to keep workers free for the other queues, and a pool that shrinks to the cap has none.
+/// A cap that is not below `range_end` cannot keep a worker free.
+fn with_free_worker(need: u32, instance: &InstanceLoad<'_>, pace: &Pace<'_>, range_end: u32) -> u32 {
+    let mut for_capped = 0.0;
+    let mut has_others = false;
+    for demand in &instance.demands {
+        if demand.queue.cap() < range_end && demand.tasks > 0.0 {
+            for_capped += demand.busy + demand.further_workers(pace);
+        } else {
+            has_others |= !demand.queue.is_paused;
+        }
+    }
+    if has_others && whole_workers(for_capped) >= need { need.saturating_add(1) } else { need }
+}
+
+impl Autoscaler {
+    /// Correction: the lowest need while a queue cannot be read. Each decision calls it once.
+    ///
+    /// The rule sees no tasks in that queue, and would take its workers. So the pool stays as large as it
+    /// was, for [`UNREADABLE_WINDOW`] decisions.
+    fn kept_for_unreadable_queues(&mut self, seen: &Observation) -> u32 {
+        if self.uninformed_decisions == 0 {
+            self.last_informed = self.workers();
+        }
+        self.uninformed_decisions = if seen.is_incomplete { self.uninformed_decisions + 1 } else { 0 };
+        if (1..=UNREADABLE_WINDOW).contains(&self.uninformed_decisions) { self.last_informed } else { 0 }
     }
 }
 
@@ -217,29 +279,6 @@ impl<'a> InstanceLoad<'a> {
         self.demands.iter().map(|demand| demand.busy).sum()
     }
 
-    /// Its busy workers and the further ones, but no more than the `current` decision while that is fast enough.
-    fn need(&self, pace: &Pace<'_>, current: u32) -> u32 {
-        // A long wait beside seemingly idle workers shows that the tasks are not divided evenly: another instance is dead or
-        // has a lower maximum, and this one is full. Its part is then too small, so a missed target doubles the pool.
-        let could_grow = |demand: &&Demand<'_>| demand.startable() > 0.0 && demand.queue.cap() > current;
-        let mut busy = self.busy();
-        for demand in self.demands.iter().filter(could_grow) {
-            // Its further workers are added below, and count against its cap too.
-            let within_cap = f64::from(demand.queue.cap()) - demand.further_workers(pace);
-            if demand.waited() > 2.0 * pace.within {
-                busy = busy.max(within_cap.min(2.0 * f64::from(current)));
-            } else if demand.waited() > pace.within {
-                busy = busy.max(within_cap.min(current.into()));
-            }
-        }
-
-        let further: f64 = self.demands.iter().map(|demand| demand.further_workers(pace)).sum();
-        let usable: f64 = self.demands.iter().map(Demand::most_workers).sum();
-        let need = whole_workers(usable.min(busy + further));
-        let would_be_late = self.longest_wait(pace) + pace.interval >= pace.within;
-        if would_be_late { need } else { need.min(current) }
-    }
-
     /// The oldest task's wait, plus the time in which the present pool starts the rest.
     fn longest_wait(&self, pace: &Pace<'_>) -> f64 {
         let mut waited = 0.0;
@@ -263,21 +302,6 @@ impl<'a> InstanceLoad<'a> {
             demand.room() > 0.0 && (demand.queue.waiting > 0 || demand.held_back(pace) > 0.0)
         };
         self.demands.iter().any(has_backlog) && self.longest_wait(pace) > 2.0 * pace.within
-    }
-
-    /// Adds a worker for the other queues if capped ones would take all of `need`. A cap that is not below `range_end` cannot
-    /// keep a worker free.
-    fn with_free_worker(&self, need: u32, pace: &Pace<'_>, range_end: u32) -> u32 {
-        let mut for_capped = 0.0;
-        let mut has_others = false;
-        for demand in &self.demands {
-            if demand.queue.cap() < range_end && demand.tasks > 0.0 {
-                for_capped += demand.busy + demand.further_workers(pace);
-            } else {
-                has_others |= !demand.queue.is_paused;
-            }
-        }
-        if has_others && whole_workers(for_capped) >= need { need.saturating_add(1) } else { need }
     }
 }
 
@@ -335,10 +359,9 @@ impl<'a> Demand<'a> {
 
     /// How many workers it needs besides the busy ones.
     fn further_workers(&self, pace: &Pace<'_>) -> f64 {
-        // No task needs more than one worker. It gets one if no run has ended, and the next decision would come too late.
-        let is_last_chance =
-            pace.busy_without_end > 0.0 && self.waited() + pace.interval >= 2.0 * pace.within;
-        let per_task = if is_last_chance { 1.0 } else { (self.run_time(pace) / pace.within).min(1.0) };
+        // No task needs more than one worker.
+        let per_task = (self.run_time(pace) / pace.within).min(1.0);
+        let per_task = if is_last_chance(self, pace) { 1.0 } else { per_task };
         let for_limit = |limit: &LimitInfo| {
             let tasks = limit.limited as f64 + self.unstarted(limit);
             (tasks * per_task).min(self.workers_to_reach(limit, pace)) / self.instances

@@ -150,6 +150,17 @@ fn runs_that_do_not_end_count_as_long_as_they_have_lasted() {
 }
 
 #[test]
+fn an_idle_interval_does_not_count_as_run_time() {
+    let mut rule = with_target(4 * INTERVAL, 5);
+    assert_eq!(rule.decide(&seen(&[queue(&["a"], 0, 0)], 0.0)).workers, 5);
+    // The runs have lasted one interval at most, so a worker starts two tasks within half the target.
+    assert_eq!(rule.decide(&seen(&[queue(&["a"], 5, 20)], 0.0)).workers, 15);
+
+    // The decision comes before the idle workers have fetched anything.
+    assert_eq!(after_four(&[queue(&["a"], 0, 50)], 0.0), 4);
+}
+
+#[test]
 fn a_flood_gets_as_many_workers_on_four_queues_as_on_one() {
     let decide = |queues: &[QueueLoad]| autoscaler(10).decide(&seen(queues, 10_000.0));
     let on_four = decide(&vec![queue(&["a"], 50, 5000); 4]);

@@ -9,8 +9,16 @@ const INSTANCES: [&str; 3] = ["a", "b", "c"];
 const TICK: Duration = Duration::from_millis(50);
 const TICKS_PER_DECISION: u32 = 100;
 
-const ONE_QUEUE: Setup =
-    Setup { weights: &[1], is_strict: false, last_cap: None, prefetch: 0, target: TARGET };
+const ONE_QUEUE: Setup = Setup {
+    weights: &[1],
+    is_strict: false,
+    last_cap: None,
+    last_turns: 1,
+    prefetch: 0,
+    target: TARGET,
+    dead: 0,
+    unreadable_for: Duration::ZERO,
+};
 const WEIGHTED: Setup = Setup { weights: &[6, 3, 2, 1], prefetch: 3, ..ONE_QUEUE };
 
 #[test]
@@ -49,6 +57,41 @@ fn a_steady_load_with_a_long_target_rarely_resizes() {
     }
 }
 
+/// This load needs [`busy_if_uneven`].
+#[test]
+fn dead_instances_make_few_tasks_late() {
+    for dead in [1, 2] {
+        let outcome = simulate(Workload::LongTasks, Setup { dead, ..ONE_QUEUE }, 0);
+        assert!(outcome.late <= 0.12, "{dead} dead: {outcome:?}");
+    }
+}
+
+/// This load needs [`is_last_chance`].
+#[test]
+fn long_tasks_after_short_ones_meet_a_target_that_ends_between_two_decisions() {
+    let short = [Arrival { at: Duration::ZERO, takes: TICK }; 30];
+    let long = [Arrival { at: Duration::from_secs(1), takes: HOUR }; 60];
+    let setup = Setup { target: Duration::from_secs(13), ..ONE_QUEUE };
+    let outcome = simulate_tasks(&[&short[..], &long].concat(), setup, 0);
+    assert!(outcome.longest_wait <= setup.target, "{outcome:?}");
+}
+
+/// This load needs [`with_free_worker`].
+#[test]
+fn rare_tasks_start_at_once_beside_the_backlog_of_a_capped_queue() {
+    let setup = Setup { weights: &[1, 1], last_cap: Some(2), last_turns: 99, target: HOUR, ..ONE_QUEUE };
+    let outcome = simulate(Workload::LongTasks, setup, 0);
+    assert!(outcome.longest_wait <= TICK, "{outcome:?}");
+}
+
+/// This load needs [`Autoscaler::kept_for_unreadable_queues`].
+#[test]
+fn a_queue_that_cannot_be_read_for_five_minutes_still_meets_the_target() {
+    let setup = Setup { unreadable_for: Duration::from_secs(300), target: 10 * TARGET, ..ONE_QUEUE };
+    let outcome = simulate(Workload::LongTasks, setup, 0);
+    assert!(outcome.late <= 0.01, "{outcome:?}");
+}
+
 fn meets_each_target(setup: Setup, seed: u64) {
     for target in [TARGET, 10 * TARGET, HOUR] {
         for load in Workload::ALL {
@@ -67,24 +110,35 @@ struct Setup {
     is_strict: bool,
     /// The cap of the last queue. Its tasks may be late.
     last_cap: Option<u32>,
+    /// How many tasks the last queue gets in each round.
+    last_turns: usize,
     /// How many tasks the group holds beyond its workers.
     prefetch: usize,
     target: Duration,
+    /// How many instances are listed, but run nothing.
+    dead: usize,
+    /// For how long no queue can be read, from the middle of the load.
+    unreadable_for: Duration,
 }
 
 #[derive(Debug)]
 struct Outcome {
     /// The share of tasks that waited longer than the target.
     late: f64,
+    /// In the uncapped queues.
+    longest_wait: Duration,
     /// The average pool while tasks arrive, as a multiple of the work.
     pool: f64,
     resizes: u32,
 }
 
-/// Runs a load until no task waits in an uncapped queue.
 fn simulate(load: Workload, setup: Setup, seed: u64) -> Outcome {
+    simulate_tasks(&load.tasks(seed), setup, seed)
+}
+
+/// Runs the tasks until none waits in an uncapped queue.
+fn simulate_tasks(tasks: &[Arrival], setup: Setup, seed: u64) -> Outcome {
     let ticks_per_term = TICKS_PER_DECISION * (31 + 10 * seed as u32);
-    let tasks = load.tasks(seed);
     let mut arrivals = tasks.iter().enumerate().peekable();
     let mut group = SimulatedGroup::new(setup);
     let mut rule = with_target(setup.target, 1);
@@ -95,9 +149,10 @@ fn simulate(load: Workload, setup: Setup, seed: u64) -> Outcome {
     for tick in 0..u32::MAX {
         let now = TICK * tick;
         while let Some((number, task)) = arrivals.next_if(|(_, task)| task.at <= now) {
-            group.queues[number % setup.weights.len()].waiting.push_back(*task);
+            let last = setup.weights.len() - 1;
+            group.queues[last.min(number % (last + setup.last_turns))].waiting.push_back(*task);
         }
-        group.work(INSTANCES.len() * workers as usize, now);
+        group.work((INSTANCES.len() - setup.dead) * workers as usize, now);
         if now < DURATION {
             pool_time += TICK * workers * INSTANCES.len() as u32;
         } else if group.queues.iter().all(|queue| queue.cap.is_some() || queue.waiting.is_empty()) {
@@ -113,6 +168,10 @@ fn simulate(load: Workload, setup: Setup, seed: u64) -> Outcome {
                 let minute_ago = tasks.partition_point(|task| task.at + Duration::from_secs(60) < now);
                 seen.inherited_average = Some(tasks[minute_ago.min(tasks.len() - 1)].takes);
             }
+            if (DURATION / 2..DURATION / 2 + setup.unreadable_for).contains(&now) {
+                seen.queues.clear();
+                seen.is_incomplete = true;
+            }
             let scaling = rule.decide(&seen);
             assert!(
                 scaling.busy <= u64::from(workers) * INSTANCES.len() as u64,
@@ -124,8 +183,9 @@ fn simulate(load: Workload, setup: Setup, seed: u64) -> Outcome {
     }
 
     Outcome {
-        late: f64::from(group.late) / tasks.len() as f64,
-        pool: pool_time.div_duration_f64(DURATION) / needed_workers(&tasks),
+        late: group.waits.iter().filter(|wait| **wait > setup.target).count() as f64 / tasks.len() as f64,
+        longest_wait: group.waits.into_iter().max().expect("tasks have run"),
+        pool: pool_time.div_duration_f64(DURATION) / needed_workers(tasks),
         resizes,
     }
 }
@@ -154,7 +214,8 @@ struct SimulatedGroup {
     running: VecDeque<(usize, Duration)>,
     /// Since the last observation.
     ended: u32,
-    late: u32,
+    /// How long each task of an uncapped queue has waited.
+    waits: Vec<Duration>,
 }
 
 impl SimulatedGroup {
@@ -169,7 +230,7 @@ impl SimulatedGroup {
             prefetched: VecDeque::new(),
             running: VecDeque::new(),
             ended: 0,
-            late: 0,
+            waits: Vec::new(),
         }
     }
 
@@ -195,7 +256,9 @@ impl SimulatedGroup {
         while self.running.len() < workers
             && let Some((index, task)) = self.prefetched.pop_front()
         {
-            self.late += u32::from(self.queues[index].cap.is_none() && now - task.at > self.setup.target);
+            if self.queues[index].cap.is_none() {
+                self.waits.push(now - task.at);
+            }
             let end = now + task.takes;
             self.running.insert(self.running.partition_point(|(_, other)| *other < end), (index, end));
         }
