@@ -96,9 +96,8 @@ impl LineBuffer {
 
 #[cfg(test)]
 mod tests {
-    use std::thread;
-
     use std::os::fd::AsFd;
+    use std::thread;
 
     use super::*;
 
