@@ -239,20 +239,8 @@ impl Phase {
             Err(_) => step.ranking.last_outage.call_failed(request.sent_at, step.timing),
         }
 
-        match request.action {
-            Action::RaiseFloor { .. } => return self.raise_answered(result, step),
-            Action::Acquire { .. } | Action::Look | Action::Renew { .. } | Action::Release { .. } => {}
-            // The machine sends none of these.
-            Action::Resign
-            | Action::RecordFailure { .. }
-            | Action::RecordRejection { .. }
-            | Action::SeekVolunteer { .. }
-            | Action::CountStandbys
-            | Action::Relay
-            | Action::Announce { .. }
-            | Action::Withdraw { .. }
-            | Action::ConfirmParked
-            | Action::ForgetReplica { .. } => {}
+        if matches!(request.action, Action::RaiseFloor { .. }) {
+            return self.raise_answered(result, step);
         }
         if let Ok(Answer::Held(lease)) = &result {
             step.compare_with_floor(lease, request.sent_at);

@@ -246,15 +246,7 @@ impl Evaluation {
             Answer::Held(_) if data_set.is_some() => {
                 Some(LeaseOperation { data_set, ..operation.followed_by(Action::ConfirmParked) })
             }
-            Answer::Released
-            | Answer::HandedOver
-            | Answer::Held(_)
-            | Answer::Vacant
-            | Answer::Outdated
-            | Answer::Recorded
-            | Answer::Volunteered
-            | Answer::Standbys(_)
-            | Answer::Relayed(_) => None,
+            _ => None,
         };
         Self { result: Ok(answer), follow_up }
     }
@@ -276,15 +268,7 @@ impl Evaluation {
                 Self::done(Err(error.with_outcome(Outcome::Refused)))
             }
             // The other answers grant no leadership, so they need no quorum.
-            Answer::Released
-            | Answer::HandedOver
-            | Answer::Held(_)
-            | Answer::Vacant
-            | Answer::Outdated
-            | Answer::Recorded
-            | Answer::Volunteered
-            | Answer::Standbys(_)
-            | Answer::Relayed(_) => Self::done(Ok(reply.answer)),
+            _ => Self::done(Ok(reply.answer)),
         }
     }
 }

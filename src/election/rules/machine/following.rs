@@ -106,26 +106,9 @@ impl Following {
     ) -> Phase {
         let sent_at = request.sent_at;
         let meanwhile = mem::take(&mut self.meanwhile);
-        match request.action {
-            Action::Look => {
-                self.look_answered(sent_at, result, meanwhile, step);
-                return Phase::Following(self);
-            }
-            Action::Acquire { .. } => {}
-            // A follower awaits none of these. An answer that does not fit an attempt is reported below.
-            Action::Renew { .. }
-            | Action::Release { .. }
-            | Action::Resign
-            | Action::RaiseFloor { .. }
-            | Action::RecordFailure { .. }
-            | Action::RecordRejection { .. }
-            | Action::SeekVolunteer { .. }
-            | Action::CountStandbys
-            | Action::Relay
-            | Action::Announce { .. }
-            | Action::Withdraw { .. }
-            | Action::ConfirmParked
-            | Action::ForgetReplica { .. } => {}
+        if request.action == Action::Look {
+            self.look_answered(sent_at, result, meanwhile, step);
+            return Phase::Following(self);
         }
 
         match result {
@@ -138,17 +121,7 @@ impl Following {
                 return Self::won(sent_at, token, meanwhile, step);
             }
             Ok(Answer::Held(lease)) => self.found_held(sent_at, lease, meanwhile, step),
-            Ok(
-                answer @ (Answer::Renewed { .. }
-                | Answer::Released
-                | Answer::HandedOver
-                | Answer::Vacant
-                | Answer::Outdated
-                | Answer::Recorded
-                | Answer::Volunteered
-                | Answer::Standbys(_)
-                | Answer::Relayed(_)),
-            ) => self.attempt_failed(unexpected(&answer), step),
+            Ok(answer) => self.attempt_failed(unexpected(&answer), step),
             Err(error) => self.attempt_failed(error, step),
         }
         Phase::Following(self)

@@ -127,18 +127,7 @@ impl Leading {
                 if resign { self.end(Reason::Resigned, step) } else { Phase::Leading(self) }
             }
             // The lease is gone, or belongs to another term.
-            Ok(
-                answer @ (Answer::Won { .. }
-                | Answer::Released
-                | Answer::HandedOver
-                | Answer::Held(_)
-                | Answer::Vacant
-                | Answer::Outdated
-                | Answer::Recorded
-                | Answer::Volunteered
-                | Answer::Standbys(_)
-                | Answer::Relayed(_)),
-            ) => {
+            Ok(answer) => {
                 let no_pause = Duration::ZERO;
                 let mut releasing = self.demote(Reason::Lost, no_pause, step);
                 releasing.lease_was_lost(sent_at, answer, step);

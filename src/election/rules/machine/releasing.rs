@@ -156,23 +156,8 @@ impl Releasing {
         result: Result<Answer, CallError>,
         step: &mut Step<'_>,
     ) -> Phase {
-        match request.action {
-            Action::Renew { .. } => return self.renewal_answered(request.sent_at, result, step),
-            Action::Release { .. } => {}
-            // This phase awaits none of these.
-            Action::Acquire { .. }
-            | Action::Look
-            | Action::Resign
-            | Action::RaiseFloor { .. }
-            | Action::RecordFailure { .. }
-            | Action::RecordRejection { .. }
-            | Action::SeekVolunteer { .. }
-            | Action::CountStandbys
-            | Action::Relay
-            | Action::Announce { .. }
-            | Action::Withdraw { .. }
-            | Action::ConfirmParked
-            | Action::ForgetReplica { .. } => {}
+        if matches!(request.action, Action::Renew { .. }) {
+            return self.renewal_answered(request.sent_at, result, step);
         }
         match result {
             Ok(answer) => self.release_answered(answer, step),

@@ -225,18 +225,7 @@ impl Releasing {
                 self.send_at = if can_wait { leading::next_renewal(sent_at, step) } else { step.now };
             }
             // The store has refused, so there is nothing left to renew or release.
-            Ok(
-                answer @ (Answer::Won { .. }
-                | Answer::Released
-                | Answer::HandedOver
-                | Answer::Held(_)
-                | Answer::Vacant
-                | Answer::Outdated
-                | Answer::Recorded
-                | Answer::Volunteered
-                | Answer::Standbys(_)
-                | Answer::Relayed(_)),
-            ) => {
+            Ok(answer) => {
                 self.lease = OwnLease::Gone;
                 step.note_holder(Operation::Renew, answer);
             }
