@@ -29,8 +29,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, bounded};
 
 use super::model::{
-    Action, Answer, EndReason, Error, ErrorKind, Group, HIGHEST_FLOOR, InstanceId, LeaseOperation, Reason,
-    RelayedScript, look,
+    Answer, Error, ErrorKind, Group, HIGHEST_FLOOR, InstanceId, JobAnswer, JobScript, LeaseOperation,
+    LeaseScript, look,
 };
 use crate::base::{Instant, defer_on_this_thread, log};
 pub(crate) use common::CommonState;
@@ -417,11 +417,9 @@ impl Leadership {
     /// Has the store count this term as rejected, so that a monitor can report a fence that does so again and again.
     fn record_rejection(&self, cause: &str) {
         let Some(link) = &self.shared.link else { return };
-        let operation = LeaseOperation {
-            id: link.id.clone(),
-            reason: Some(EndReason { name: Reason::SteppedDown.as_str(), error: cause.to_owned() }),
-            ..LeaseOperation::new(&link.group, Action::RecordRejection { token: self.token })
-        };
+        let script =
+            LeaseScript::Job(JobScript::RecordRejection { token: self.token, error: cause.to_owned() });
+        let operation = LeaseOperation { id: link.id.clone(), ..LeaseOperation::new(&link.group, script) };
         // Nobody waits for the answer. The release that follows reports what is wrong with the store.
         let (done, _) = bounded(1);
         (link.ask)(Box::new(operation), done);
@@ -524,15 +522,15 @@ impl Leadership {
     }
 
     /// Calls a script over the election's connection, and returns its reply. `None` if that fails.
-    pub(crate) fn relay(&self, script: RelayedScript) -> Option<redis::Value> {
+    pub(crate) fn relay(&self, text: &'static str, arguments: Vec<Vec<u8>>) -> Option<redis::Value> {
         // In an outage, the renewals need the connection.
         if self.shared.status().failing_since.is_some() {
             return None;
         }
 
-        let operation = LeaseOperation::new(self.group()?, Action::Relay);
-        match self.ask_store(LeaseOperation { relayed: Some(Box::new(script)), ..operation })? {
-            Answer::Relayed(reply) => Some(*reply),
+        let script = LeaseScript::Job(JobScript::Relay { text, arguments });
+        match self.ask_store(LeaseOperation::new(self.group()?, script))? {
+            Answer::Job(JobAnswer::Relayed(reply)) => Some(*reply),
             _ => None,
         }
     }

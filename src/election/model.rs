@@ -16,7 +16,9 @@ mod status;
 mod strictness;
 mod term;
 
-pub(crate) use answer::{Answer, HeldLease, NO_EXPIRY_ADVICE, PARKED_PREFIX, ScriptReply, StrictHolder};
+pub(crate) use answer::{
+    Answer, HeldLease, JobAnswer, NO_EXPIRY_ADVICE, PARKED_PREFIX, ScriptReply, StrictHolder,
+};
 pub(crate) use error::UnfinishedJob;
 pub use error::{Error, ErrorKind, Operation, WorkResult};
 pub use event::{Demotion, Reason};
@@ -28,7 +30,7 @@ pub(crate) use measurements::Measurements;
 pub(crate) use options::{Options, Timing, ttl_for};
 pub use options::{RenewErrorPolicy, Strict};
 pub(crate) use rank::Rank;
-pub(crate) use request::{Action, EndReason, LeaseOperation, RelayedScript, UNUSED, look};
+pub(crate) use request::{Action, FollowUpScript, JobScript, LeaseOperation, LeaseScript, UNUSED, look};
 pub use status::{Counters, Inspection, Leader, Role, Status};
 pub(crate) use status::{INSPECT_LIMIT, inspection};
 pub(crate) use strictness::{CountedReplicas, DataSetId, Strictness, most_replicas};

@@ -11,7 +11,10 @@ use super::plan::{Conditions, Nanos, Plan};
 use super::server::{Ask, Server};
 use super::world::run;
 use crate::base::Instant;
-use crate::election::model::{Action, Answer, CountedReplicas, InstanceId, LeaseOperation, ScriptReply};
+use crate::election::model::{
+    Action, Answer, CountedReplicas, FollowUpScript, InstanceId, JobAnswer, JobScript, LeaseOperation,
+    LeaseScript, ScriptReply,
+};
 use crate::election::rules::machine::{Effect, Input, Moment, UserCodeState};
 use crate::election::store::Lease;
 use crate::redis::CallError;
@@ -277,9 +280,10 @@ impl Bug {
     }
 
     /// The follow-up call that an instance sends after this reply, whatever the replicas have acknowledged.
-    pub(super) fn follow_up(self, said: &Result<ScriptReply, CallError>) -> Option<Action> {
+    pub(super) fn follow_up(self, said: &Result<ScriptReply, CallError>) -> Option<FollowUpScript> {
         let missing_since: Duration = said.as_ref().ok()?.counted?.missing_since?;
-        (self == Self::ReplicaForgottenWithoutQuorum).then_some(Action::ForgetReplica { missing_since })
+        (self == Self::ReplicaForgottenWithoutQuorum)
+            .then_some(FollowUpScript::ForgetReplica { missing_since })
     }
 
     /// Executes a request on the server.
@@ -299,17 +303,19 @@ impl Bug {
         self.meddle_before(server, now, id, ttl, &mut call);
         let mut said = server.execute(now, id, ttl, &Ask::Ours(call.clone()))?;
         let (lease, term) = (&mut server.keys.lease, &mut server.keys.term);
-        match (self, call.action, &mut said.answer) {
+        match (self, &call.script, &mut said.answer) {
             (
                 Self::RefusedRenewalCounts,
-                Action::Renew { .. },
+                LeaseScript::Renew { .. },
                 answer @ (Answer::Held(_) | Answer::Vacant),
             ) => {
                 *answer = Answer::Renewed { left: ttl, resign: false };
             }
-            (Self::VolunteerIgnored, Action::SeekVolunteer { .. }, answer) => *answer = Answer::Recorded,
-            (Self::RequestCountsAsAnswer, Action::SeekVolunteer { .. }, answer) => {
-                *answer = Answer::Volunteered;
+            (Self::VolunteerIgnored, LeaseScript::Job(JobScript::SeekVolunteer { .. }), answer) => {
+                *answer = Answer::Recorded
+            }
+            (Self::RequestCountsAsAnswer, LeaseScript::Job(JobScript::SeekVolunteer { .. }), answer) => {
+                *answer = Answer::Job(JobAnswer::Volunteered);
             }
             (Self::OnlyAttachedReplicasCount, ..) => {
                 said.counted = Some(CountedReplicas { replicas: server.replicas, missing_since: None });
@@ -324,17 +330,21 @@ impl Bug {
                     (term.token, *token) = (last.token, last.token);
                 }
             }
-            (Self::HoldNotRestarted, Action::ConfirmParked, _)
-            | (Self::RenewalRecordsNoEnd, Action::Renew { .. }, _) => {
+            (Self::HoldNotRestarted, LeaseScript::FollowUp(FollowUpScript::ConfirmParked { .. }), _)
+            | (Self::RenewalRecordsNoEnd, LeaseScript::Renew { .. }, _) => {
                 if let (Some(before), Some(term)) = (before.term, term) {
                     term.until = before.until;
                 }
-                if let (Some(before), Some(lease), Action::ConfirmParked) = (before.lease, lease, call.action)
+                if let (
+                    Some(before),
+                    Some(lease),
+                    LeaseScript::FollowUp(FollowUpScript::ConfirmParked { .. }),
+                ) = (before.lease, lease, &call.script)
                 {
                     lease.expires = before.expires;
                 }
             }
-            (Self::HoldMakesDataSetKnown, Action::Acquire { .. }, Answer::Held(holding))
+            (Self::HoldMakesDataSetKnown, LeaseScript::Acquire { .. }, Answer::Held(holding))
                 if holding.is_parked() =>
             {
                 term.iter_mut().for_each(|term| term.data_set = Some(server.lineage.clone()));
@@ -355,39 +365,44 @@ impl Bug {
     ) {
         let (here, expires) = (Some(server.lineage.clone()), Some(server.time(now) + ttl));
         let (lease, term) = (&mut server.keys.lease, &mut server.keys.term);
-        match (self, &mut call.action) {
-            (Self::AcquireTakesAnyLease, Action::Acquire { .. })
-            | (Self::ReleaseIgnoresHolder, Action::Release { .. }) => *lease = None,
-            (Self::EarlierAnswerCounts, Action::SeekVolunteer { lasted, .. }) => *lasted = Duration::MAX,
-            (Self::VolunteerNotNamed, Action::SeekVolunteer { token, .. }) => *token = 0,
-            (Self::FloorNotRaised, Action::RaiseFloor { floor }) => *floor = 0,
-            (Self::EveryRaiseEndsTerm, Action::RaiseFloor { floor }) => *floor += 1,
+        match (self, &mut call.script) {
+            (Self::AcquireTakesAnyLease, LeaseScript::Acquire { .. })
+            | (Self::ReleaseIgnoresHolder, LeaseScript::Release { .. }) => *lease = None,
+            (Self::EarlierAnswerCounts, LeaseScript::Job(JobScript::SeekVolunteer { lasted, .. })) => {
+                *lasted = Duration::MAX
+            }
+            (Self::VolunteerNotNamed, LeaseScript::Job(JobScript::SeekVolunteer { token, .. })) => *token = 0,
+            (Self::FloorNotRaised, LeaseScript::RaiseFloor { floor }) => *floor = 0,
+            (Self::EveryRaiseEndsTerm, LeaseScript::RaiseFloor { floor }) => *floor += 1,
             (Self::ShortTermsIgnored, _) => server.keys.standbys.terms.has_runs = true,
-            (Self::RenewalCreatesLease, Action::Renew { .. }) => {
+            (Self::RenewalCreatesLease, LeaseScript::Renew { .. }) => {
                 lease.get_or_insert_with(|| Lease { holder: id.clone(), expires });
             }
-            (Self::ReleaseIgnoresToken, Action::Release { token, .. }) => {
+            (Self::ReleaseIgnoresToken, LeaseScript::Release { token, .. }) => {
                 *token = term.as_ref().filter(|term| term.holder == *id).map_or(*token, |term| term.token);
             }
-            (Self::OvertakenAttemptWins, Action::Acquire { .. }) => {
+            (Self::OvertakenAttemptWins, LeaseScript::Acquire { .. }) => {
                 term.iter_mut().for_each(|term| term.attempt = 0);
             }
-            (Self::LastTokenForgotten, Action::Acquire { .. }) if lease.is_none() => {
+            (Self::LastTokenForgotten, LeaseScript::Acquire { .. }) if lease.is_none() => {
                 term.iter_mut().for_each(|term| term.token = 0);
             }
-            (Self::UnknownDataSetTrusted, Action::Acquire { .. }) if call.strict.is_some() => {
+            (Self::UnknownDataSetTrusted, LeaseScript::Acquire { .. }) if call.strict.is_some() => {
                 term.get_or_insert_default().data_set = here;
             }
-            (Self::EarlyLossIsAWin, Action::Acquire { .. }) if lease.is_none() => {
+            (Self::EarlyLossIsAWin, LeaseScript::Acquire { .. }) if lease.is_none() => {
                 term.iter_mut().for_each(|term| term.until = None);
             }
-            (Self::HoldLastsForOwnTtl, Action::Acquire { .. } | Action::ConfirmParked) => {
+            (
+                Self::HoldLastsForOwnTtl,
+                LeaseScript::Acquire { .. } | LeaseScript::FollowUp(FollowUpScript::ConfirmParked { .. }),
+            ) => {
                 call.strict.iter_mut().for_each(|strict| strict.longest = ttl);
                 let known = term.as_mut().and_then(|term| term.strict.as_mut());
                 known.into_iter().for_each(|known| known.longest = ttl);
             }
-            (Self::FirstRenewalMakesDataSetKnown, Action::Renew { .. }) => {
-                call.data_set = here;
+            (Self::FirstRenewalMakesDataSetKnown, LeaseScript::Renew { data_set, .. }) => {
+                *data_set = here;
             }
             _ => {}
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::plan::{Nanos, PacketFaults, Settings};
 use crate::base::Instant;
-use crate::election::model::{Action, EndReason, Group, InstanceId, LeaseOperation, Reason};
+use crate::election::model::{Action, Group, InstanceId, LeaseOperation, LeaseScript, Reason};
 use crate::election::rules::machine::{Input, Machine};
 use crate::election::store::strict::{Evaluation, StrictState};
 
@@ -237,21 +237,19 @@ impl Instance {
     }
 
     /// The operation for its session.
-    pub(super) fn operation(&self, action: Action) -> LeaseOperation {
-        let group = self.group.clone();
+    pub(super) fn operation(&self, script: impl Into<LeaseScript>) -> LeaseOperation {
+        let mut script = script.into();
+        if let (LeaseScript::Release { reason, .. }, Some((_, demotion))) = (&mut script, self.last_demotion)
+        {
+            *reason = demotion.as_str();
+        }
         let timing = &self.settings.timing;
         LeaseOperation {
-            group,
+            group: self.group.clone(),
             id: self.id.clone(),
             ttl: timing.ttl,
-            action,
             strict: timing.strict,
-            reason: self
-                .last_demotion
-                .map(|(_, reason)| EndReason { name: reason.as_str(), error: String::new() }),
-            data_set: None,
-            unreachable_key: None,
-            relayed: None,
+            script,
         }
     }
 

@@ -11,8 +11,8 @@ use super::server::{Ask, GoAsk, Server as Model};
 use super::{number, seed};
 use crate::base::Instant;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, EndReason, Group, HIGHEST_FLOOR, InstanceId, LeaseOperation,
-    Rank, Strictness, look,
+    Action, Answer, CountedReplicas, DataSetId, Group, HIGHEST_FLOOR, InstanceId, JobAnswer, JobScript,
+    LeaseOperation, LeaseScript, Rank, Strictness,
 };
 use crate::election::rules::succession::SHORT_TERM;
 use crate::election::store::sealed::Open;
@@ -101,10 +101,13 @@ impl<'a> Pair<'a> {
     fn act(
         &mut self,
         Manner { id, ttl, strict, ending }: Manner<'_>,
-        action: Action,
+        script: impl Into<LeaseScript>,
     ) -> Result<Answer, CallError> {
-        let reason = Some(EndReason { name: ending, error: String::new() });
-        let operation = LeaseOperation { id: id.clone(), ttl, action, strict, reason, ..look(&self.group) };
+        let mut script = script.into();
+        if let LeaseScript::Release { reason, .. } = &mut script {
+            *reason = ending;
+        }
+        let operation = LeaseOperation { group: self.group.clone(), id: id.clone(), ttl, strict, script };
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
         let bug = PLANTED_BUG.take();
         PLANTED_BUG.set(format!("{bug}{TEST_CLOCK}"));
@@ -129,7 +132,7 @@ impl<'a> Pair<'a> {
             (Err(a), Err(b)) => (a.outcome(), a.class()) == (b.outcome(), b.class()),
             _ => false,
         };
-        assert!(same, "{action:?} of {id}: the scripts say {real:?}, their model {model:?}");
+        assert!(same, "{:?} of {id}: the scripts say {real:?}, their model {model:?}", operation.script);
         real
     }
 
@@ -366,7 +369,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 1..4 => SHORT_TERM,
                 _ => Duration::from_millis(*dice.pick(&[1, 1, 1, 50, 125, 250, 2500])),
             });
-            let mut ending = *dice.pick(&[
+            let ending = *dice.pick(&[
                 "stopped",
                 "stopped",
                 "stopped",
@@ -391,20 +394,29 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                     }
                     let rank =
                         Rank::new(u16::from(dice.below(8) == 0), *dice.pick(&[0, 0, who as i64 - 1, 2]));
-                    Action::Acquire { attempt, floor, wait: WAIT, rank, after_outage: dice.below(3) == 0 }
+                    LeaseScript::Acquire {
+                        attempt,
+                        floor,
+                        wait: WAIT,
+                        rank,
+                        after_outage: dice.below(3) == 0,
+                    }
                 }
                 5..9 => {
                     // With a longest ttl of zero, the renewal before this one makes the data set known.
                     longest = *dice.pick(&[Duration::ZERO, TTL]);
-                    Action::Renew { token }
+                    Action::Renew { token }.into()
                 }
-                9..12 => Action::Release { token },
-                12 => *dice.pick(&[Action::Look, Action::Resign]),
-                17 => Action::RaiseFloor { floor: (token + dice.pick(&[0, 1, 1 << 30])).min(HIGHEST_FLOOR) },
-                16 => {
-                    ending = "silent";
-                    Action::RecordFailure { token }
-                }
+                9..12 => Action::Release { token }.into(),
+                12 => dice.pick(&[LeaseScript::Look, LeaseScript::Resign]).clone(),
+                17 => LeaseScript::RaiseFloor {
+                    floor: (token + dice.pick(&[0, 1, 1 << 30])).min(HIGHEST_FLOOR),
+                },
+                16 => LeaseScript::Job(JobScript::RecordFailure {
+                    token,
+                    reason: "silent",
+                    error: String::new(),
+                }),
                 _ if is_orderly => {
                     pair.meddle(if dice.below(50) == 0 { 8 } else { 2 });
                     continue;
@@ -419,7 +431,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 }
             };
             let strict = strict.then_some(Strictness { replicas, longest });
-            let names_nobody = action == Action::Resign && dice.below(2) == 0;
+            let names_nobody = action == LeaseScript::Resign && dice.below(2) == 0;
             let id = if names_nobody { &InstanceId::default() } else { &ids[who] };
             let kind = match pair.act(Manner { id, ttl, strict, ending }, action) {
                 Ok(Answer::Won { token, .. }) => {
@@ -434,11 +446,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 Ok(Answer::Held(_) | Answer::Vacant) => 4,
                 Ok(Answer::Outdated) => 5,
                 Ok(Answer::Recorded) => 9,
-                Ok(Answer::Standbys(_)) => unreachable!("nobody has counted the standbys"),
-                Ok(Answer::Volunteered) => unreachable!("nobody has sought a volunteer"),
-                Ok(Answer::HandedOver | Answer::Relayed(_)) => {
-                    unreachable!("no case asks for it")
-                }
+                Ok(Answer::HandedOver | Answer::Job(_)) => unreachable!("no case asks for it"),
                 Err(error) if error.class() == ErrorClass::Transient => 6,
                 Err(_) => 7,
             };
@@ -480,15 +488,25 @@ fn the_model_finds_volunteers_as_the_scripts_do() {
         pair.advance(Duration::from_millis(*dice.pick(&[1, 1, 1, 5000, 9999, 10_000, 50_000])));
         let id = dice.pick(&ids);
         let action = match dice.below(12) {
-            0 => Action::Resign,
-            1..4 => Action::Release { token },
-            4..8 => Action::SeekVolunteer { token, lasted: Duration::from_secs(*dice.pick(&[12, 100])) },
-            _ => Action::Acquire { attempt, floor: 0, wait: WAIT, rank: Rank::DEFAULT, after_outage: false },
+            0 => LeaseScript::Resign,
+            1..4 => Action::Release { token }.into(),
+            4..8 => {
+                let lasted = Duration::from_secs(*dice.pick(&[12, 100]));
+                LeaseScript::Job(JobScript::SeekVolunteer { token, lasted, unreachable_key: None })
+            }
+            _ => LeaseScript::Acquire {
+                attempt,
+                floor: 0,
+                wait: WAIT,
+                rank: Rank::DEFAULT,
+                after_outage: false,
+            },
         };
+        let is_acquire = matches!(action, LeaseScript::Acquire { .. });
         match pair.act(Manner { id, ttl: TTL, strict: None, ending: "stopped" }, action).expect("an answer") {
             Answer::Won { token: won, .. } => token = won,
-            Answer::Held(_) if matches!(action, Action::Acquire { .. }) => pair.volunteer_if_asked(id),
-            Answer::Volunteered => volunteers += 1,
+            Answer::Held(_) if is_acquire => pair.volunteer_if_asked(id),
+            Answer::Job(JobAnswer::Volunteered) => volunteers += 1,
             _ => {}
         }
     }

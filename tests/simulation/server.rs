@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::plan::{MS, Nanos};
 use crate::election::model::{
-    Action, Answer, DataSetId, InstanceId, LeaseOperation, PARKED_PREFIX, ScriptReply,
+    Answer, DataSetId, InstanceId, JobScript, LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply,
 };
 use crate::election::store::{GroupKeys, Lease, ServerState, StoredTerm};
 use crate::redis::{CallError, ErrorClass, Outcome};
@@ -122,9 +122,10 @@ impl Server {
         self.expire(now);
         let time = self.time(now);
         match ask {
-            Ask::Ours(LeaseOperation { action: Action::SeekVolunteer { token, lasted }, .. }) => {
-                Ok(self.keys.seek_volunteer(*token, *lasted, time).into())
-            }
+            Ask::Ours(LeaseOperation {
+                script: LeaseScript::Job(JobScript::SeekVolunteer { token, lasted, .. }),
+                ..
+            }) => Ok(self.keys.seek_volunteer(*token, *lasted, time).into()),
             Ask::Ours(call) => {
                 let time_us = (self.wall + now) / 1000;
                 // The worst case: the server has not noticed that a subscriber is dead.

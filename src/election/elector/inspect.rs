@@ -2,7 +2,7 @@
 
 use crate::base::Instant;
 use crate::election::model::{
-    Action, Error, INSPECT_LIMIT, Inspection, Leader, LeaseOperation, Operation, inspection, look,
+    Error, INSPECT_LIMIT, Inspection, Leader, LeaseOperation, LeaseScript, Operation, inspection, look,
 };
 use crate::election::store::{IntoLeaseStore, group_in, lend_session};
 use crate::redis::Deadline;
@@ -78,7 +78,7 @@ pub fn resign_to(
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
 
     // In this request, the id names the successor. An empty id names none.
-    let request = LeaseOperation { id: id.into(), ..LeaseOperation::new(&group, Action::Resign) };
+    let request = LeaseOperation { id: id.into(), ..LeaseOperation::new(&group, LeaseScript::Resign) };
     let answer = session.execute_one(request, &deadline);
     let answer = answer.map_err(|error| Error::store(Operation::Resign, group.name(), error))?;
 

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::Leadership;
 use crate::base::{Instant, random};
-use crate::election::model::{Action, Answer, LeaseOperation, keys};
+use crate::election::model::{Answer, JobAnswer, JobScript, LeaseOperation, LeaseScript, keys};
 use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome};
 
 /// How often a leader that is locked out asks for a volunteer.
@@ -76,7 +76,7 @@ impl LockoutWatch {
             return false;
         }
         lockout.ask_at = now + pause;
-        ask(now.saturating_duration_since(lockout.since)) == Some(Answer::Volunteered)
+        ask(now.saturating_duration_since(lockout.since)) == Some(Answer::Job(JobAnswer::Volunteered))
     }
 }
 
@@ -91,13 +91,12 @@ fn seek_volunteer(
     let group = if group.is_shard() { &group.crontab_record() } else { group };
 
     // Every volunteer reaches the node with the group's own keys.
-    let key = calls_in(cause)
+    let unreachable_key = calls_in(cause)
         .find_map(CallError::unreachable_key)
-        .filter(|key| keys::hash_tag(key) != group.hash_tag());
-    let request = LeaseOperation {
-        unreachable_key: key.map(Box::from),
-        ..LeaseOperation::new(group, Action::SeekVolunteer { token: leadership.token(), lasted })
-    };
+        .filter(|key| keys::hash_tag(key) != group.hash_tag())
+        .map(Box::from);
+    let script = JobScript::SeekVolunteer { token: leadership.token(), lasted, unreachable_key };
+    let request = LeaseOperation::new(group, LeaseScript::Job(script));
     if leadership.is_valid() { leadership.ask_store(request) } else { None }
 }
 

@@ -37,16 +37,23 @@ pub enum Answer {
     Released,
     /// The same, but only the successor has been notified. A session notifies the others, and answers `Released`.
     HandedOver,
-    /// To every action: it had no effect, because of this lease. The lease may have this instance's id, with another
+    /// To every operation: it had no effect, because of this lease. The lease may have this instance's id, with another
     /// token.
     Held(HeldLease),
-    /// To every action but an acquire: it had no effect, because nobody holds the lease.
+    /// To every operation but an acquire: it had no effect, because nobody holds the lease.
     Vacant,
     /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
     /// failure or a rejection: a later term has begun.
     Outdated,
     /// To a failure, a rejection, a floor, or a request for a volunteer: it was recorded.
     Recorded,
+    /// To a question of the leader's job.
+    Job(JobAnswer),
+}
+
+/// An answer that only a `JobScript` gets.
+#[derive(Clone, Debug, PartialEq)]
+pub enum JobAnswer {
     /// To a request for a volunteer: a standby has connected, and the leader should make way for it.
     Volunteered,
     /// To a count of the standbys.

@@ -1,4 +1,7 @@
 //! What an instance asks of a store.
+//!
+//! The state machine asks for an [`Action`]. A store executes a [`LeaseOperation`], which can also come from a job or
+//! from a session.
 
 use std::time::Duration;
 
@@ -9,81 +12,7 @@ use super::strictness::{DataSetId, Strictness};
 /// The recorded reason for releasing a lease under which nobody was promoted.
 pub(crate) const UNUSED: &str = "unused";
 
-/// An operation of one instance on the lease of its group.
-#[derive(Clone, Debug, PartialEq)]
-pub struct LeaseOperation {
-    pub(crate) group: Group,
-    pub(crate) id: InstanceId,
-    /// In whole milliseconds. An instance must always send the same ttl, because other instances may shorten its lease
-    /// to the ttl that it was won with.
-    pub(crate) ttl: Duration,
-    pub(crate) action: Action,
-    /// For a release, a failure or a rejection: why the term ended.
-    pub(crate) reason: Option<EndReason>,
-    /// For a request for a volunteer: a key on the cluster node that the leader cannot reach.
-    pub(crate) unreachable_key: Option<Box<str>>,
-    /// For [`Action::Relay`]: the script to call.
-    pub(crate) relayed: Option<Box<RelayedScript>>,
-    pub(crate) strict: Option<Strictness>,
-    /// Set by strict mode: a data set that the script may record as known.
-    pub(crate) data_set: Option<DataSetId>,
-}
-
-/// Why a term ended, as the record has it.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct EndReason {
-    pub(crate) name: &'static str,
-    /// Empty for a release.
-    pub(crate) error: String,
-}
-
-/// A script of a higher layer. Its keys are the lease key and the term key, and it must not change the lease.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct RelayedScript {
-    pub(crate) text: &'static str,
-    pub(crate) arguments: Vec<Vec<u8>>,
-}
-
-impl LeaseOperation {
-    /// An operation with only its group and action set. The caller fills in any other field that the action needs.
-    pub(crate) fn new(group: &Group, action: Action) -> Self {
-        Self {
-            group: group.clone(),
-            id: InstanceId::default(),
-            ttl: Duration::ZERO,
-            action,
-            strict: None,
-            reason: None,
-            unreachable_key: None,
-            relayed: None,
-            data_set: None,
-        }
-    }
-
-    /// Another action of the same instance on the same lease.
-    pub(crate) fn followed_by(&self, action: Action) -> Self {
-        Self { action, ..self.clone() }
-    }
-
-    /// Whether this is a release that publishes a notification to the followers. A shard's release does not, because the
-    /// group's membership record announces many released shards at once.
-    pub(crate) fn notifies(&self) -> bool {
-        matches!(self.action, Action::Release { .. }) && !self.group.is_shard()
-    }
-
-    /// Why the term ended, for the group's history in the store. There is no reason if the lease was won but no term
-    /// began.
-    pub(crate) fn reason_name(&self) -> &'static str {
-        self.reason.as_ref().map_or(UNUSED, |reason| reason.name)
-    }
-
-    /// The error that ended the term, or an empty string.
-    pub(crate) fn error_text(&self) -> &str {
-        self.reason.as_ref().map_or("", |reason| &reason.error)
-    }
-}
-
-/// What a [`LeaseOperation`] does.
+/// What the state machine asks of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Win the lease if nobody holds it, or if this instance's id holds it. Otherwise, or while the lease is reserved for
@@ -105,34 +34,108 @@ pub(crate) enum Action {
     Release { token: u64 },
     /// Read who holds the lease.
     Look,
+    /// Make the group's next token larger than `floor`, and ask a leader with a smaller token to resign.
+    RaiseFloor { floor: u64 },
+}
+
+/// An operation of one instance on the lease of its group.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LeaseOperation {
+    pub(crate) group: Group,
+    pub(crate) id: InstanceId,
+    /// In whole milliseconds. An instance must always send the same ttl, because other instances may shorten its lease
+    /// to the ttl that it was won with.
+    pub(crate) ttl: Duration,
+    pub(crate) strict: Option<Strictness>,
+    pub(crate) script: LeaseScript,
+}
+
+impl LeaseOperation {
+    /// An operation that needs none of an election's settings. Its id is empty.
+    pub(crate) fn new(group: &Group, script: LeaseScript) -> Self {
+        Self { group: group.clone(), id: InstanceId::default(), ttl: Duration::ZERO, strict: None, script }
+    }
+
+    /// Another operation of the same instance on the same lease.
+    pub(crate) fn followed_by(&self, follow_up: FollowUpScript) -> Self {
+        Self { script: LeaseScript::FollowUp(follow_up), ..self.clone() }
+    }
+
+    /// Whether this is a release that publishes a notification to the followers. A shard's release does not, because the
+    /// group's membership record announces many released shards at once.
+    pub(crate) fn notifies(&self) -> bool {
+        matches!(self.script, LeaseScript::Release { .. }) && !self.group.is_shard()
+    }
+}
+
+/// The operation that reads who holds a lease.
+pub(crate) fn look(group: &Group) -> LeaseOperation {
+    LeaseOperation::new(group, LeaseScript::Look)
+}
+
+/// The script that a [`LeaseOperation`] calls, with its own arguments.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum LeaseScript {
+    /// See [`Action::Acquire`].
+    Acquire { attempt: u64, floor: u64, wait: Duration, rank: Rank, after_outage: bool },
+    /// See [`Action::Renew`]. Strict mode may add a data set for the script to record as known.
+    Renew { token: u64, data_set: Option<DataSetId> },
+    /// See [`Action::Release`]. The group's history records the `reason` why the term ended.
+    Release { token: u64, reason: &'static str },
+    /// See [`Action::Look`].
+    Look,
+    /// See [`Action::RaiseFloor`].
+    RaiseFloor { floor: u64 },
     /// Ask whoever holds the lease to step down. It learns this with its next renewal. The operation's id names the
     /// successor, or is empty.
     Resign,
-    /// Make the group's next token larger than `floor`, and ask a leader with a smaller token to resign.
-    RaiseFloor { floor: u64 },
+    /// Sent for the leader's job.
+    Job(JobScript),
+    /// Sent by a session itself, because of the reply to another script.
+    FollowUp(FollowUpScript),
+}
+
+impl From<Action> for LeaseScript {
+    /// A release gets the reason [`UNUSED`], since only the driver knows whether a term began.
+    fn from(action: Action) -> Self {
+        match action {
+            Action::Acquire { attempt, floor, wait, rank, after_outage } => {
+                Self::Acquire { attempt, floor, wait, rank, after_outage }
+            }
+            Action::Renew { token } => Self::Renew { token, data_set: None },
+            Action::Release { token } => Self::Release { token, reason: UNUSED },
+            Action::Look => Self::Look,
+            Action::RaiseFloor { floor } => Self::RaiseFloor { floor },
+        }
+    }
+}
+
+/// What is recorded or asked for the leader's job. None of these changes the lease.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum JobScript {
     /// Record why the term with this token has failed, unless a later one has begun.
-    RecordFailure { token: u64 },
+    RecordFailure { token: u64, reason: &'static str, error: String },
     /// Record that a fence has rejected the term with this token, unless a later one has begun.
-    RecordRejection { token: u64 },
+    RecordRejection { token: u64, error: String },
     /// Ask whether a standby can connect, since the job of this term has been locked out for as long as `lasted`.
-    SeekVolunteer { token: u64, lasted: Duration },
+    /// `unreachable_key` is on the cluster node that the leader cannot reach.
+    SeekVolunteer { token: u64, lasted: Duration, unreachable_key: Option<Box<str>> },
     /// Count the live standbys, other than this instance.
     CountStandbys,
-    /// Call a script for a job whose own connection has failed.
-    Relay,
+    /// Call a script of a higher layer, for a job whose own connection has failed. Its keys are the lease key and the
+    /// term key.
+    Relay { text: &'static str, arguments: Vec<Vec<u8>> },
+}
 
-    // A session sends the remaining actions itself, as follow-ups.
+/// A second operation that a reply makes necessary.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum FollowUpScript {
     /// Notify all followers of a release, once the successor has had its head start.
     Announce { token: u64 },
     /// Strict mode: release a win that too few replicas have acknowledged, and notify nobody.
     Withdraw { token: u64 },
     /// Strict mode: record the data set in which replicas have acknowledged a parked lease, and park the lease once more.
-    ConfirmParked,
+    ConfirmParked { data_set: DataSetId },
     /// Strict mode: count one replica fewer, if one has been missing since this time.
     ForgetReplica { missing_since: Duration },
-}
-
-/// The operation that reads who holds a lease.
-pub(crate) fn look(group: &Group) -> LeaseOperation {
-    LeaseOperation::new(group, Action::Look)
 }

@@ -23,7 +23,7 @@ use super::strict::StrictState;
 use super::{Backend, LeaseStore, Listener, ListenerEvent, Session, sealed};
 use crate::base::{Instant, locked, since_epoch, unix_us};
 use crate::election::model::{
-    Action, Answer, DataSetId, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, ScriptReply,
+    Answer, DataSetId, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, LeaseScript, ScriptReply,
 };
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
 pub(crate) use keys::{GroupKeys, ServerState};
@@ -292,8 +292,10 @@ impl MemoryState {
         let shifted_date = real_date + self.date_shift(lease);
         self.records.note(operation, &reply.answer, unix_us(shifted_date));
 
-        match (operation.action, &reply.answer) {
-            (Action::Release { token }, Answer::Released | Answer::HandedOver) if operation.notifies() => {
+        match (&operation.script, &reply.answer) {
+            (&LeaseScript::Release { token, .. }, Answer::Released | Answer::HandedOver)
+                if operation.notifies() =>
+            {
                 // `HandedOver` means that only the successor has been notified. This store gives it no head start and
                 // notifies all followers at once, so the answer becomes `Released`.
                 publish(&self.listeners, lease, token, None);

@@ -31,7 +31,9 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use crate::base::{Instant, millis};
-use crate::election::model::{Action, Answer, DataSetId, Group, LeaseOperation, ScriptReply, Strictness};
+use crate::election::model::{
+    Answer, DataSetId, FollowUpScript, Group, JobScript, LeaseOperation, LeaseScript, ScriptReply, Strictness,
+};
 use crate::redis::{CallError, ErrorClass, Outcome};
 
 /// A request waits for acknowledgements by replicas for at most this part of the ttl, an eighth.
@@ -39,7 +41,7 @@ const REPLICA_WAIT_PART: u32 = 8;
 /// It never waits longer than this, so that a win without a quorum can be released within the same call limit.
 const LONGEST_REPLICA_WAIT: Duration = Duration::from_secs(1);
 
-/// How strict mode treats an action.
+/// How strict mode treats an operation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StrictRule {
     /// It can grant leadership, so it waits for replicas.
@@ -50,21 +52,15 @@ enum StrictRule {
 }
 
 impl StrictRule {
-    fn of(action: Action) -> Self {
-        match action {
-            Action::Acquire { .. } | Action::Renew { .. } => Self::NeedsQuorum,
-            Action::Look | Action::CountStandbys => Self::OnlyReads,
-            Action::Release { .. }
-            | Action::Resign
-            | Action::RaiseFloor { .. }
-            | Action::RecordFailure { .. }
-            | Action::RecordRejection { .. }
-            | Action::SeekVolunteer { .. }
-            | Action::Relay
-            | Action::Announce { .. }
-            | Action::Withdraw { .. }
-            | Action::ConfirmParked
-            | Action::ForgetReplica { .. } => Self::InterruptsRenewals,
+    fn of(script: &LeaseScript) -> Self {
+        match script {
+            LeaseScript::Acquire { .. } | LeaseScript::Renew { .. } => Self::NeedsQuorum,
+            LeaseScript::Look | LeaseScript::Job(JobScript::CountStandbys) => Self::OnlyReads,
+            LeaseScript::Release { .. }
+            | LeaseScript::Resign
+            | LeaseScript::RaiseFloor { .. }
+            | LeaseScript::Job(_)
+            | LeaseScript::FollowUp(_) => Self::InterruptsRenewals,
         }
     }
 }
@@ -97,7 +93,7 @@ impl ReplicaWait {
     /// The wait that one operation needs. `None` unless it is a strict acquire or renewal, and replicas are configured.
     fn for_operation(operation: &LeaseOperation) -> Option<Self> {
         let replicas = operation.strict?.quorum();
-        if replicas == 0 || StrictRule::of(operation.action) != StrictRule::NeedsQuorum {
+        if replicas == 0 || StrictRule::of(&operation.script) != StrictRule::NeedsQuorum {
             return None;
         }
         let limit = (operation.ttl / REPLICA_WAIT_PART).min(LONGEST_REPLICA_WAIT);
@@ -133,17 +129,20 @@ pub(crate) struct Evaluation {
 impl StrictState {
     /// The operation to send. A renewal may get a data set to record, which spares the next leader parking the lease.
     pub(crate) fn prepare(&self, operation: &LeaseOperation, now: Instant) -> LeaseOperation {
-        LeaseOperation { data_set: self.data_set_to_record(operation, now), ..operation.clone() }
+        let mut prepared = operation.clone();
+        if let LeaseScript::Renew { token, data_set } = &mut prepared.script {
+            *data_set = self.data_set_to_record(operation, *token, now);
+        }
+        prepared
     }
 
     /// For a renewal: the data set in which its term's renewals have been acknowledged for the longest ttl, if any.
     ///
     /// Recording a data set sooner would be unsafe, because another instance could still hold a lease from an earlier one.
-    fn data_set_to_record(&self, operation: &LeaseOperation, now: Instant) -> Option<DataSetId> {
+    fn data_set_to_record(&self, operation: &LeaseOperation, token: u64, now: Instant) -> Option<DataSetId> {
         let longest_ttl = operation.strict?.longest;
         let renewals = self.renewals.get(operation.group.lease())?;
-        let renews_same_term = operation.action == Action::Renew { token: renewals.token };
-        (renews_same_term && now >= renewals.since + longest_ttl).then(|| renewals.data_set.clone())
+        (token == renewals.token && now >= renewals.since + longest_ttl).then(|| renewals.data_set.clone())
     }
 
     /// Executes an operation and any follow-up on a store in this process, so without waiting for replicas.
@@ -176,7 +175,7 @@ impl StrictState {
         now: Instant,
     ) -> Evaluation {
         let Some(strict) = operation.strict else { return Evaluation::unchanged(reply) };
-        if StrictRule::of(operation.action) == StrictRule::OnlyReads && reply.is_ok() {
+        if StrictRule::of(&operation.script) == StrictRule::OnlyReads && reply.is_ok() {
             return Evaluation::unchanged(reply);
         }
 
@@ -212,7 +211,7 @@ impl StrictState {
         earlier: Option<AcknowledgedRenewals>,
         now: Instant,
     ) {
-        let Action::Renew { token } = operation.action else { return };
+        let LeaseScript::Renew { token, .. } = operation.script else { return };
         let renewals = match earlier {
             Some(earlier) if earlier.token == token && earlier.data_set == *data_set => earlier,
             _ => AcknowledgedRenewals { token, data_set: data_set.clone(), since: now },
@@ -240,11 +239,11 @@ impl Evaluation {
             // removed.
             Answer::Won { .. } | Answer::Renewed { .. } => counted
                 .and_then(|counted| counted.missing_since)
-                .map(|missing_since| operation.followed_by(Action::ForgetReplica { missing_since })),
+                .map(|missing_since| operation.followed_by(FollowUpScript::ForgetReplica { missing_since })),
             // `Held` comes with a data set only if this attempt has parked the lease in a new one. The replicas now
             // have the parked lease, so that data set can be recorded.
-            Answer::Held(_) if data_set.is_some() => {
-                Some(LeaseOperation { data_set, ..operation.followed_by(Action::ConfirmParked) })
+            Answer::Held(_) => {
+                data_set.map(|data_set| operation.followed_by(FollowUpScript::ConfirmParked { data_set }))
             }
             _ => None,
         };
@@ -259,7 +258,7 @@ impl Evaluation {
             // because they would not get more acknowledgements.
             Answer::Won { token, .. } => Self {
                 result: Err(error),
-                follow_up: Some(operation.followed_by(Action::Withdraw { token })),
+                follow_up: Some(operation.followed_by(FollowUpScript::Withdraw { token })),
             },
             Answer::Renewed { .. } => Self::done(Err(error)),
             // This attempt has parked the lease in a new data set, and cannot confirm it without a quorum. The error
@@ -340,7 +339,7 @@ fn too_few_replicas(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::model::{HeldLease, InstanceId, Rank};
+    use crate::election::model::{Action, HeldLease, InstanceId, Rank};
 
     const MS: Duration = Duration::from_millis(1);
     const START: Instant = Instant::from_millis(1_000);
@@ -356,17 +355,7 @@ mod tests {
     fn operation(action: Action, replicas: impl Into<Option<u32>>, ttl: Duration) -> LeaseOperation {
         let strict = replicas.into().map(|replicas| Strictness { replicas, longest: 9_000 * MS });
         let group = Group::new("example").expect("a good name");
-        LeaseOperation {
-            group,
-            id: InstanceId::from("me"),
-            ttl,
-            action,
-            strict,
-            reason: None,
-            data_set: None,
-            unreachable_key: None,
-            relayed: None,
-        }
+        LeaseOperation { group, id: InstanceId::from("me"), ttl, strict, script: action.into() }
     }
 
     #[test]
@@ -414,7 +403,7 @@ mod tests {
             let reply = reply(answer.clone(), "here");
             let evaluation = StrictState::default().evaluate(&operation, reply, &acknowledged, START);
             let is_released =
-                evaluation.follow_up.is_some_and(|it| it.action == Action::Withdraw { token: 7 });
+                evaluation.follow_up == Some(operation.followed_by(FollowUpScript::Withdraw { token: 7 }));
             assert_eq!(is_released, !succeeds && action == ACQUIRE, "{action:?} {acknowledged:?}");
             match evaluation.result {
                 Ok(result) => assert!(succeeds && result == answer, "{action:?} {acknowledged:?}"),
@@ -433,7 +422,11 @@ mod tests {
         let renew = |token| operation(Action::Renew { token }, 2, 5_000 * MS);
         let renewed = |data_set| reply(Answer::Renewed { left: MS, resign: false }, data_set);
         let at = |millis| START + MS * millis;
-        let named = |state: &StrictState, token, millis| state.prepare(&renew(token), at(millis)).data_set;
+        let named = |state: &StrictState, token, millis| match state.prepare(&renew(token), at(millis)).script
+        {
+            LeaseScript::Renew { data_set, .. } => data_set,
+            other => panic!("{other:?} is no renewal"),
+        };
         assert_eq!(named(&state, 7, 0), None);
         state.evaluate(&renew(7), renewed("here"), &Ok(0), at(0));
         assert_eq!(named(&state, 7, 20_000), None, "no replica acknowledged it");
@@ -457,10 +450,8 @@ mod tests {
             let holder = InstanceId::from("hold/me");
             Answer::Held(HeldLease { holder, token: None, remaining: Some(remaining), strict: None })
         };
-        let confirm = LeaseOperation {
-            data_set: Some("here".into()),
-            ..operation(Action::ConfirmParked, 2, 5_000 * MS)
-        };
+        let confirm = operation(ACQUIRE, 2, 5_000 * MS)
+            .followed_by(FollowUpScript::ConfirmParked { data_set: "here".into() });
         for (data_set, acknowledged, follow_up) in [
             ("here", Ok(1), Some(confirm)),
             ("here", Ok(0), None),

@@ -14,7 +14,8 @@ use servers::{CAP, Reply, Server};
 use super::sealed::Open;
 use crate::base::Instant;
 use crate::election::model::{
-    Action, Answer, Group, HeldLease, InstanceId, LONGEST_TOKEN, LeaseOperation, Rank, Strictness,
+    Action, Answer, Group, HeldLease, InstanceId, LONGEST_TOKEN, LeaseOperation, LeaseScript, Rank,
+    Strictness,
 };
 use crate::election::store::{Listener, ListenerEvent, MemoryStore, RedisStore, Session};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
@@ -58,22 +59,18 @@ impl TestStore<'_> {
 }
 
 impl TestInstance {
-    fn operation(&self, action: Action) -> LeaseOperation {
+    fn operation(&self, script: impl Into<LeaseScript>) -> LeaseOperation {
         LeaseOperation {
             group: self.group.clone(),
             id: self.id.clone(),
             ttl: self.ttl,
-            action,
-            reason: None,
-            data_set: None,
-            unreachable_key: None,
-            relayed: None,
+            script: script.into(),
             strict: self.strict,
         }
     }
 
-    fn act(&mut self, action: Action) -> Result {
-        let operation = self.operation(action);
+    fn act(&mut self, script: impl Into<LeaseScript>) -> Result {
+        let operation = self.operation(script);
         let mut results = execute(&mut *self.session, &[operation]);
         assert_eq!(results.len(), 1, "one result per operation");
         results.remove(0)
@@ -257,10 +254,10 @@ fn a_leader_is_asked_to_resign_with_its_next_renewal(store: &TestStore<'_>) {
     }
     let group = group();
     let (mut a, mut b) = (store.instance(&group, "a"), store.instance(&group, "b"));
-    expect_answer(b.act(Action::Resign), Answer::Vacant);
+    expect_answer(b.act(LeaseScript::Resign), Answer::Vacant);
     let token = a.win();
     assert!(!is_asked(a.renew(token)));
-    assert_eq!(expect_held(b.act(Action::Resign)).token, Some(token));
+    assert_eq!(expect_held(b.act(LeaseScript::Resign)).token, Some(token));
     assert!(is_asked(a.renew(token)) && is_asked(a.renew(token)), "also if the first answer is lost");
     let next = a.win();
     assert!(!is_asked(a.renew(next)), "the request was for the term before");

@@ -10,7 +10,7 @@ use redis::{Cmd, FromRedisValue, ToRedisArgs, Value, cmd};
 use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::base::{Instant, PerProcess, log};
 use crate::election::Leadership;
-use crate::election::model::{RelayedScript, holder_text, keys};
+use crate::election::model::{holder_text, keys};
 use crate::lua::lua;
 use crate::records::fields::{NAME, STOPPED};
 use crate::redis::{
@@ -109,7 +109,7 @@ impl Fallback {
     }
 
     fn call(&self, text: &'static str, arguments: impl ToRedisArgs) -> Option<Value> {
-        self.leadership.relay(RelayedScript { text, arguments: arguments.to_redis_args() })
+        self.leadership.relay(text, arguments.to_redis_args())
     }
 }
 

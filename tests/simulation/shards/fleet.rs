@@ -507,7 +507,7 @@ impl Fleet {
                 wake: None,
             };
             let id = fleet.instances[who].id.clone();
-            let operation = LeaseOperation { id, ttl: TTL, action, ..look(&SHARD) };
+            let operation = LeaseOperation { id, ttl: TTL, script: action.into(), ..look(&SHARD) };
             let result = keys.execute(&operation, server).map(|reply| reply.answer);
             fleet.transmit(who, Some(who), move |fleet| fleet.handle(&address, Input::Answer { op, result }));
         });

@@ -6,7 +6,7 @@ use super::super::bugs::Bug;
 use super::super::chance::Chance;
 use super::{Event, World};
 use crate::base::Instant;
-use crate::election::model::{Action, Answer};
+use crate::election::model::{Answer, JobAnswer, JobScript};
 use crate::election::rules::held_up::{Replacement, gives_up_at};
 use crate::election::rules::machine::Input;
 
@@ -47,7 +47,10 @@ impl<C: Chance> World<'_, C> {
         self.checker.holds(self.now, it.local(self.now) >= limit, || {
             format!("instance {who} gives up a term for a notification that is only slow")
         });
-        if !matches!(self.ask_store(who, Action::CountStandbys), Some(Answer::Standbys(1..))) {
+        if !matches!(
+            self.ask_store(who, JobScript::CountStandbys),
+            Some(Answer::Job(JobAnswer::Standbys(1..)))
+        ) {
             return self.hold_up_work(who);
         }
         self.turn(who, Input::SetBlocked(true));

@@ -8,7 +8,7 @@ use super::super::plan::{Conditions, MS, Nanos, nanos};
 use super::super::server::Ask;
 use super::{Event, World};
 use crate::election::LockoutWatch;
-use crate::election::model::{Action, Answer};
+use crate::election::model::{Answer, JobScript, LeaseScript};
 use crate::election::rules::machine::Input;
 
 /// The time between two attempts of a job.
@@ -96,7 +96,8 @@ impl<C: Chance> World<'_, C> {
 
         let at = it.local(self.now);
         let dice = self.chance.dice(who, self.now / RETRY);
-        let ask = |lasted| self.ask_store(who, Action::SeekVolunteer { token, lasted });
+        let ask =
+            |lasted| self.ask_store(who, JobScript::SeekVolunteer { token, lasted, unreachable_key: None });
         if job.watch.note_failure(at, dice, ask) {
             self.check_evidence(who, since);
             self.checker.figures.made_way += 1;
@@ -137,14 +138,14 @@ impl<C: Chance> World<'_, C> {
         self.now >= blocked_until && server.outages == 0 && server.refuses.is_none() && !server.is_replica
     }
 
-    pub(super) fn ask_store(&mut self, who: usize, action: Action) -> Option<Answer> {
+    pub(super) fn ask_store(&mut self, who: usize, script: JobScript) -> Option<Answer> {
         let it = &self.instances[who];
         let node = it.view;
         if !self.can_write(who, node) {
             return None;
         }
         let (id, ttl, bug) = (it.id.clone(), it.ttl(), self.plan.bug);
-        let ask = Ask::Ours(it.operation(action));
+        let ask = Ask::Ours(it.operation(LeaseScript::Job(script.clone())));
 
         let mut reply = None;
         self.expire_lease(node);
@@ -154,7 +155,7 @@ impl<C: Chance> World<'_, C> {
                 None => server.execute(now, &id, ttl, &ask).ok(),
             };
         });
-        self.note(|| format!("server {node}: {who} {action:?} -> {reply:?}"));
+        self.note(|| format!("server {node}: {who} {script:?} -> {reply:?}"));
         Some(reply?.answer)
     }
 

@@ -6,7 +6,7 @@ use super::super::instance::Request;
 use super::super::plan::{Conditions, MS, Nanos, PacketFaults, nanos};
 use super::super::server::{Ask, GoAsk};
 use super::{Event, GO, Packet, SOON, World, passing};
-use crate::election::model::{Action, Answer, LeaseOperation, ScriptReply};
+use crate::election::model::{Action, Answer, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
 use crate::election::rules::machine::Input;
 use crate::election::rules::succession::HEAD_START;
 use crate::election::store::strict::{ReplicaWait, after_follow_up};
@@ -54,7 +54,7 @@ impl<C: Chance> World<'_, C> {
             if self.plan.conditions == Conditions::Calm { PacketFaults::default() } else { packet_faults };
         let Delivery { mut request, mut reply, copy } =
             self.chance.delivery(who, number, packet_faults, nanos(ttl));
-        if matches!(call.action, Action::Announce { .. }) {
+        if matches!(call.script, LeaseScript::FollowUp(FollowUpScript::Announce { .. })) {
             request = request.map(|takes| takes + nanos(HEAD_START));
         }
         self.through(who, number, &mut request, hole_out.max(self.cut_until(who, node)));
@@ -100,7 +100,8 @@ impl<C: Chance> World<'_, C> {
         self.servers.nodes[node].server.replicas = self.servers.listed_by(node);
         let cause = match packet.ask {
             Ask::Ours(LeaseOperation {
-                action: Action::Release { .. } | Action::Withdraw { .. }, ..
+                script: LeaseScript::Release { .. } | LeaseScript::FollowUp(FollowUpScript::Withdraw { .. }),
+                ..
             })
             | Ask::Go(GoAsk::Release) => Cause::Released,
             _ => Cause::Renewed,
@@ -115,7 +116,8 @@ impl<C: Chance> World<'_, C> {
             let hidden = is_old.then(|| std::mem::take(&mut server.keys.standbys.entries));
             // They know no floor, either.
             let floor = server.keys.floor.take_if(|_| is_old);
-            let is_raise = matches!(ask, Ask::Ours(LeaseOperation { action: Action::RaiseFloor { .. }, .. }));
+            let is_raise =
+                matches!(ask, Ask::Ours(LeaseOperation { script: LeaseScript::RaiseFloor { .. }, .. }));
             result = match bug {
                 _ if is_old && is_raise => Ok(Answer::Recorded.into()),
                 Some(bug) => bug.execute(server, now, id, *ttl, ask),
@@ -129,11 +131,12 @@ impl<C: Chance> World<'_, C> {
             }
         });
         self.note(|| match &packet.ask {
-            Ask::Ours(call) => format!("server {node}: {} {:?} -> {result:?}", packet.who, call.action),
+            Ask::Ours(call) => format!("server {node}: {} {:?} -> {result:?}", packet.who, call.script),
             Ask::Go(ask) => format!("server {node}: Go {ask:?} -> {result:?}"),
         });
         if let (Ask::Ours(call), Ok(ScriptReply { answer: Answer::Released, .. })) = (&packet.ask, &result)
-            && let Action::Release { token } | Action::Announce { token } = &call.action
+            && let LeaseScript::Release { token, .. }
+            | LeaseScript::FollowUp(FollowUpScript::Announce { token }) = &call.script
         {
             (0..self.instances.len())
                 .for_each(|who| self.notify(who, node, Input::ReleaseNotified { token: *token }));
@@ -207,7 +210,7 @@ impl<C: Chance> World<'_, C> {
             it.strict_state.evaluate(&operation, result, &Ok(acknowledged), it.local(self.now));
         if let (Action::Release { token }, Ok(Answer::HandedOver)) = (request.action, &concluded.result) {
             concluded.result = Ok(Answer::Released);
-            concluded.follow_up = Some(operation.followed_by(Action::Announce { token }));
+            concluded.follow_up = Some(operation.followed_by(FollowUpScript::Announce { token }));
         }
         if let Some(forget) = forget {
             concluded.follow_up = Some(operation.followed_by(forget));

@@ -125,9 +125,6 @@ fn shown(output: &Effect) -> String {
             Action::Release { token } => format!("release {token} by {}", until(by)),
             Action::RaiseFloor { floor } => format!("raise to {floor} by {}", until(by)),
             Action::Look => "look".into(),
-            _ => {
-                panic!("an election never does this")
-            }
         },
         Effect::Shorten { until: by, .. } => format!("shorten to {}", until(by)),
         Effect::Promoted { token, deadline, .. } => format!("promoted {token} until {}", until(deadline)),

@@ -7,7 +7,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, TryRecvError, bounded};
 
 use crate::base::Instant;
-use crate::election::model::{Action, Answer, LeaseOperation};
+use crate::election::model::{Answer, JobAnswer, JobScript, LeaseOperation, LeaseScript};
 use crate::election::runtime::commands::Command;
 use crate::election::runtime::handle::ElectionHandle;
 use crate::election::store::CallError;
@@ -30,7 +30,7 @@ impl StandbySearch {
             Err(TryRecvError::Empty) => false,
             received => {
                 self.answer = None;
-                matches!(received, Ok(Ok(Answer::Standbys(1..))))
+                matches!(received, Ok(Ok(Answer::Job(JobAnswer::Standbys(1..)))))
             }
         }
     }
@@ -44,7 +44,7 @@ impl StandbySearch {
         self.answer = Some(answer);
         self.asked_at = Some(Instant::now());
 
-        let count = LeaseOperation::new(&election.group, Action::CountStandbys);
+        let count = LeaseOperation::new(&election.group, LeaseScript::Job(JobScript::CountStandbys));
         let operation = Box::new(LeaseOperation { id: election.id.clone(), ..count });
         Some(Command::Ask { operation, done })
     }

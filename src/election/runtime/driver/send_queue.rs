@@ -12,7 +12,7 @@ use crossbeam_channel::Sender;
 
 use super::reconnects::Reconnects;
 use crate::base::Instant;
-use crate::election::model::{Action, Answer, LeaseOperation};
+use crate::election::model::{Answer, JobScript, LeaseOperation, LeaseScript};
 use crate::election::rules::machine::Moment;
 use crate::election::runtime::commands::ElectionId;
 use crate::redis::CallError;
@@ -106,7 +106,7 @@ impl SendQueue {
         if self.waiting.len() > LARGEST_BATCH {
             // Renewals go first, so that acquiring many shards does not cost this instance those that it holds.
             // Their key is `false`, which sorts before `true`.
-            self.waiting.sort_by_key(|queued| !matches!(queued.operation.action, Action::Renew { .. }));
+            self.waiting.sort_by_key(|queued| !matches!(queued.operation.script, LeaseScript::Renew { .. }));
         }
         self.take_ready_operations()
     }
@@ -119,12 +119,12 @@ impl SendQueue {
         let mut records_in_batch = BTreeSet::new();
         let mut release_deadlines = BTreeMap::new();
         // `true` takes an operation. A failure is always queued before its release, so one pass is enough.
-        let ready = self.waiting.extract_if(.., |queued| match queued.operation.action {
-            Action::RecordFailure { .. } | Action::RecordRejection { .. } => {
+        let ready = self.waiting.extract_if(.., |queued| match queued.operation.script {
+            LeaseScript::Job(JobScript::RecordFailure { .. } | JobScript::RecordRejection { .. }) => {
                 records_in_batch.insert(queued.election);
                 true
             }
-            Action::Release { .. } if records_in_batch.contains(&queued.election) => {
+            LeaseScript::Release { .. } if records_in_batch.contains(&queued.election) => {
                 release_deadlines.insert(queued.election, queued.until);
                 false
             }

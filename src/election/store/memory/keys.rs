@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, HeldLease, InstanceId, LONGEST_TOKEN, LeaseOperation,
-    PARKED_PREFIX, ScriptReply, StrictHolder, Strictness, most_replicas, next_token,
+    Answer, CountedReplicas, DataSetId, FollowUpScript, HeldLease, InstanceId, JobAnswer, JobScript,
+    LONGEST_TOKEN, LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply, StrictHolder, Strictness,
+    most_replicas, next_token,
 };
 use crate::election::rules::succession::RESERVED_RETRY;
 use crate::lua::constants::LONGEST_LEASE_MS;
@@ -111,8 +112,8 @@ impl GroupKeys {
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
         let &LeaseOperation { ref id, ttl, strict, .. } = operation;
-        match operation.action {
-            Action::Acquire { attempt, floor, wait, rank, after_outage } => {
+        match operation.script {
+            LeaseScript::Acquire { attempt, floor, wait, rank, after_outage } => {
                 // A caller that finds the lease held becomes a standby. `record_standby` then sets the real lifetime.
                 let caller = StoredStandby { id: id.clone(), rank, seen: server.time(), lifetime: ttl };
                 let request = AcquireRequest { caller, ttl, strict, attempt, floor, after_outage };
@@ -124,27 +125,18 @@ impl GroupKeys {
                 }
                 Ok(reply)
             }
-            Action::Renew { token } => self.renew(operation, token, server),
-            Action::Release { token } => Ok(self.release(operation, token, server).into()),
-            Action::Look => Ok(self.look(server.now).into()),
-            Action::CountStandbys => {
-                Ok(Answer::Standbys(self.standbys.count_others(id, server.time())).into())
+            LeaseScript::Renew { token, ref data_set } => {
+                self.renew(operation, token, data_set.as_ref(), server)
             }
+            LeaseScript::Release { token, reason } => {
+                Ok(self.release(operation, token, reason, server).into())
+            }
+            LeaseScript::Look => Ok(self.look(server.now).into()),
+            LeaseScript::RaiseFloor { floor } => Ok(self.raise_floor(floor, server.now).into()),
             // Here the id names the successor, not the caller.
-            Action::Resign => Ok(self.ask_to_resign(id, server.now).into()),
-            Action::RaiseFloor { floor } => Ok(self.raise_floor(floor, server.now).into()),
-            Action::RecordFailure { token } => Ok(self.record_failure(operation, token).into()),
-            // Only a monitor reads streaks, so this store keeps none.
-            Action::RecordRejection { token } => {
-                Ok(self.term_of(id, token).map_or(Answer::Outdated, |_| Answer::Recorded).into())
-            }
-            // A job needs no connection to this store, so it needs neither a volunteer nor a relay.
-            Action::SeekVolunteer { .. } | Action::Relay => Ok(self.look(server.now).into()),
-            // An announcement changes no key, and its script always gives this answer.
-            Action::Announce { .. } => Ok(Answer::Released.into()),
-            Action::Withdraw { token } => Ok(self.withdraw(id, token, server.now).into()),
-            Action::ConfirmParked => Ok(self.confirm_parked(operation, server)?.into()),
-            Action::ForgetReplica { missing_since } => Ok(self.forget_replica(missing_since, strict).into()),
+            LeaseScript::Resign => Ok(self.ask_to_resign(id, server.now).into()),
+            LeaseScript::Job(ref job) => Ok(self.execute_for_job(id, job, server).into()),
+            LeaseScript::FollowUp(ref follow_up) => Ok(self.follow_up(operation, follow_up, server)?.into()),
         }
     }
 
@@ -233,6 +225,7 @@ impl GroupKeys {
         &mut self,
         operation: &LeaseOperation,
         token: u64,
+        data_set: Option<&DataSetId>,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
         let &LeaseOperation { ref id, ttl, strict, .. } = operation;
@@ -255,7 +248,7 @@ impl GroupKeys {
         term.until = lease.expires;
         // Recording the data set spares the next leader parking the lease. The caller asks for it only after renewing
         // there for the longest ttl, when any lease from an earlier data set has expired.
-        if operation.data_set.as_ref() == Some(server.data_set) {
+        if data_set == Some(server.data_set) {
             term.data_set = Some(server.data_set.clone());
         }
         // Like the script, use the longest ttl that was recorded with the win.
@@ -268,7 +261,13 @@ impl GroupKeys {
     /// that should lead next.
     ///
     /// Answers `HandedOver` if it has woken a standby, and `Held` if the lease belongs to another term.
-    fn release(&mut self, operation: &LeaseOperation, token: u64, server: ServerState<'_>) -> Answer {
+    fn release(
+        &mut self,
+        operation: &LeaseOperation,
+        token: u64,
+        reason: &'static str,
+        server: ServerState<'_>,
+    ) -> Answer {
         let id = &operation.id;
         if self.is_held_by_another_term(id, token) {
             return self.look(server.now);
@@ -285,7 +284,7 @@ impl GroupKeys {
 
         self.lease = None;
         if is_latest_term {
-            self.standbys.terms.end(operation.reason_name(), Some(server.time()));
+            self.standbys.terms.end(reason, Some(server.time()));
             // Leaders that keep stepping down may be unable to work, so a standby with a lower priority may go next.
             self.standbys.give_turn_if_due(token, server.time());
         }
@@ -347,15 +346,46 @@ impl GroupKeys {
         answer
     }
 
-    /// Records why the term with this token has failed, unless a later one has begun.
-    fn record_failure(&mut self, operation: &LeaseOperation, token: u64) -> Answer {
-        if self.term_of(&operation.id, token).is_none() {
-            return Answer::Outdated;
+    fn execute_for_job(&mut self, id: &InstanceId, job: &JobScript, server: ServerState<'_>) -> Answer {
+        match *job {
+            JobScript::RecordFailure { token, .. } | JobScript::RecordRejection { token, .. }
+                if self.term_of(id, token).is_none() =>
+            {
+                Answer::Outdated
+            }
+            JobScript::RecordFailure { reason, .. } => {
+                // The lease is released later, after the clean-up.
+                let released_at = None;
+                self.standbys.terms.end(reason, released_at);
+                Answer::Recorded
+            }
+            // Only a monitor reads streaks, so this store keeps none.
+            JobScript::RecordRejection { .. } => Answer::Recorded,
+            JobScript::CountStandbys => {
+                Answer::Job(JobAnswer::Standbys(self.standbys.count_others(id, server.time())))
+            }
+            // A job needs no connection to this store, so it needs neither a volunteer nor a relay.
+            JobScript::SeekVolunteer { .. } | JobScript::Relay { .. } => self.look(server.now),
         }
-        // The lease is released later, after the clean-up.
-        let released_at = None;
-        self.standbys.terms.end(operation.reason_name(), released_at);
-        Answer::Recorded
+    }
+
+    fn follow_up(
+        &mut self,
+        operation: &LeaseOperation,
+        follow_up: &FollowUpScript,
+        server: ServerState<'_>,
+    ) -> Result<Answer, CallError> {
+        Ok(match *follow_up {
+            // An announcement changes no key, and its script always gives this answer.
+            FollowUpScript::Announce { .. } => Answer::Released,
+            FollowUpScript::Withdraw { token } => self.withdraw(&operation.id, token, server.now),
+            FollowUpScript::ConfirmParked { ref data_set } => {
+                self.confirm_parked(operation, data_set, server)?
+            }
+            FollowUpScript::ForgetReplica { missing_since } => {
+                self.forget_replica(missing_since, operation.strict)
+            }
+        })
     }
 
     /// Shortens the lease to the ttl with which its holder renews it, or to the longest ttl if it is parked.
@@ -521,9 +551,10 @@ impl GroupKeys {
     fn confirm_parked(
         &mut self,
         operation: &LeaseOperation,
+        data_set: &DataSetId,
         server: ServerState<'_>,
     ) -> Result<Answer, CallError> {
-        if self.is_parked_by(&operation.id) && operation.data_set.as_ref() == Some(server.data_set) {
+        if self.is_parked_by(&operation.id) && data_set == server.data_set {
             let strict = operation.strict.expect("only strict mode parks a lease");
             // With too many replicas attached, the acknowledgements prove nothing: another primary could get a quorum.
             server.refuse_excess_replicas(strict.replicas)?;

@@ -4,7 +4,7 @@
 
 use std::collections::HashMap;
 
-use crate::election::model::{Action, Answer, LeaseOperation};
+use crate::election::model::{Answer, InstanceId, JobScript, LeaseOperation, LeaseScript};
 use crate::election::store::record::ring_field;
 
 type RecordFields = HashMap<String, String>;
@@ -22,8 +22,8 @@ impl MemoryRecords {
     /// Updates the group's record after an operation, as `term_began.lua`, `term_ended.lua` and `record_failure.lua`
     /// do. Shards keep no history.
     pub(super) fn note(&mut self, operation: &LeaseOperation, answer: &Answer, time_us: u64) {
-        let LeaseOperation { group, id, action, .. } = operation;
-        let is_attempt = matches!(action, Action::Acquire { .. });
+        let LeaseOperation { group, id, script, .. } = operation;
+        let is_attempt = matches!(script, LeaseScript::Acquire { .. });
         // A release or a failure counts only if the store has accepted it, which the answer shows.
         let ends_term = matches!(answer, Answer::Released | Answer::HandedOver | Answer::Recorded);
         if group.is_shard() || !(is_attempt || ends_term) {
@@ -35,15 +35,16 @@ impl MemoryRecords {
         // key.
         fields.entry("name".to_owned()).or_insert_with(|| group.name().to_owned());
         fields.entry("kind".to_owned()).or_insert_with(|| group.kind().to_string());
-        match (*action, answer) {
+        match (script, answer) {
             (_, Answer::Won { token, .. }) => begin_term(fields, operation, *token, time_us),
-            (Action::Release { token }, _) => end_term(fields, operation, token, Some(time_us)),
-            (Action::RecordFailure { token }, _) => {
-                let error = operation.error_text();
+            (LeaseScript::Release { token, reason }, _) => {
+                end_term(fields, id, *token, reason, Some(time_us))
+            }
+            (LeaseScript::Job(JobScript::RecordFailure { token, reason, error }), _) => {
                 fields.insert("failure".to_owned(), format!("{token} {time_us} {id}\n{error}"));
                 // The lease is released later, after the clean-up.
                 let released_at = None;
-                end_term(fields, operation, token, released_at);
+                end_term(fields, id, *token, reason, released_at);
             }
             // Only a win, a release or a failure changes the history.
             _ => {}
@@ -70,10 +71,10 @@ fn begin_term(fields: &mut RecordFields, operation: &LeaseOperation, token: u64,
 
 /// Records why the latest term has ended. `released_us` is `None` for a failure, which is recorded ahead of the
 /// release.
-fn end_term(fields: &mut RecordFields, operation: &LeaseOperation, token: u64, released_us: Option<u64>) {
+fn end_term(fields: &mut RecordFields, id: &InstanceId, token: u64, reason: &str, released_us: Option<u64>) {
     let since = fields.get("since").map_or("", String::as_str);
     let ended = released_us.map_or("-".to_owned(), |time| time.to_string());
-    let entry = format!("{token} {since} {ended} {} {}", operation.reason_name(), operation.id);
+    let entry = format!("{token} {since} {ended} {reason} {id}");
     fields.insert(ring_field("term", term_count(fields)), entry);
 }
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::GroupKeys;
-use crate::election::model::{Answer, InstanceId, PARKED_PREFIX};
+use crate::election::model::{Answer, InstanceId, JobAnswer, PARKED_PREFIX};
 use crate::lua::constants::{OLDEST_VOLUNTEER_MS, YOUNGEST_VOLUNTEER_MS};
 
 const YOUNGEST: Duration = Duration::from_millis(YOUNGEST_VOLUNTEER_MS);
@@ -35,7 +35,7 @@ impl GroupKeys {
         if self.term.as_ref().is_some_and(|term| term.token == token) && standbys.requested.is_none() {
             standbys.name_successor(Some(volunteer));
         }
-        Answer::Volunteered
+        Answer::Job(JobAnswer::Volunteered)
     }
 
     /// Whether the reply to this instance's attempt passes a request on.

@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use redis::{Cmd, Value};
+use redis::{Cmd, ToRedisArgs, Value};
 
 use crate::base::log::{self, WarnOnce};
 use crate::base::millis;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, Group, HeldLease, InstanceId, LeaseOperation, PARKED_PREFIX,
-    ScriptReply, StrictHolder, Strictness, holder_text, parse_token,
+    Answer, CountedReplicas, DataSetId, FollowUpScript, Group, HeldLease, InstanceId, JobAnswer, JobScript,
+    LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply, StrictHolder, Strictness, holder_text,
+    parse_token,
 };
 use crate::election::store::standbys::{StandbyEntry, slot_fields};
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
@@ -23,33 +24,13 @@ thread_local! {
     pub(crate) static PLANTED_BUG: std::cell::RefCell<String> = const { std::cell::RefCell::new(String::new()) };
 }
 
-/// The script for an operation.
-fn script_of(operation: &LeaseOperation) -> &'static str {
-    match (operation.action, operation.strict) {
-        (Action::Acquire { .. }, None) => script!("acquire.lua"),
-        (Action::Renew { .. }, None) => script!("renew.lua"),
-        (Action::Release { .. }, _) => script!("release.lua"),
-        (Action::Announce { .. }, _) => script!("announce.lua"),
-        (Action::Look, _) => script!("look.lua"),
-        (Action::Resign, _) => script!("resign.lua"),
-        (Action::RaiseFloor { .. }, _) => script!("raise_floor.lua"),
-        (Action::RecordFailure { .. }, _) => script!("record_failure.lua"),
-        (Action::RecordRejection { .. }, _) => script!("record_rejection.lua"),
-        (Action::SeekVolunteer { .. }, _) => script!("seek_volunteer.lua"),
-        (Action::CountStandbys, _) => script!("read_standbys.lua"),
-        (Action::Relay, _) => operation.relayed.as_ref().map_or("", |script| script.text),
-
-        (Action::Acquire { .. }, Some(_)) => script!("acquire_strict.lua"),
-        (Action::Renew { .. }, Some(_)) => script!("renew_strict.lua"),
-        (Action::Withdraw { .. }, _) => script!("withdraw.lua"),
-        (Action::ConfirmParked, _) => script!("confirm_parked.lua"),
-        (Action::ForgetReplica { .. }, _) => script!("forget_replica.lua"),
-    }
-}
-
-/// The command that calls an operation's script.
+/// The command that calls an operation's script. The arguments are in the order that the script's first comment gives.
 pub(crate) fn command(operation: &LeaseOperation) -> Cmd {
-    script_call(script_of(operation), operation)
+    let acquire_script = match operation.strict {
+        None => script!("acquire.lua"),
+        Some(_) => script!("acquire_strict.lua"),
+    };
+    command_with(acquire_script, operation)
 }
 
 /// The command for a session's first acquire, whose script also reads the server's eviction policy.
@@ -58,64 +39,96 @@ pub(super) fn first_acquire_command(acquire: &LeaseOperation) -> Cmd {
         None => script!("first_acquire.lua"),
         Some(_) => script!("first_acquire_strict.lua"),
     };
-    script_call(script, acquire)
+    command_with(script, acquire)
 }
 
-/// The `EVAL` of a script, with the operation's keys and arguments in the order that the script's first comment gives.
-fn script_call(script: &str, operation: &LeaseOperation) -> Cmd {
-    #[cfg(test)]
-    let script = PLANTED_BUG.with_borrow(|bug| format!("{bug}{script}"));
+/// The command for an operation. An acquire calls `acquire_script`.
+fn command_with(acquire_script: &str, operation: &LeaseOperation) -> Cmd {
     let LeaseOperation { group, strict, .. } = operation;
     let id = operation.id.as_str();
     let ttl = millis(operation.ttl);
-    // Without strict mode these three are `None`, which adds no argument. In strict mode, an empty data set means that
-    // there is none to record.
-    let longest_ttl = strict.map(|strict| millis(strict.longest));
-    let replicas = strict.map(|strict| strict.replicas);
-    let data_set = strict.map(|_| operation.data_set.as_ref().map_or("", DataSetId::as_str));
-
-    let mut command = redis::cmd("EVAL");
-    command.arg(script).arg(2).arg(group.lease()).arg(group.term());
-    match operation.action {
-        Action::Acquire { attempt, floor, wait, rank, after_outage } => {
+    match operation.script {
+        LeaseScript::Acquire { attempt, floor, wait, rank, after_outage } => {
             // `follow.lua` describes these arguments. The `=` distinguishes empty metadata from none, and a `!` after
             // the rank carries `after_outage`.
             let metadata = operation.id.metadata().map_or_else(String::new, |text| format!("={text}"));
             let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
-            command.arg(id).arg(ttl).arg(floor).arg(attempt).arg(rank).arg(millis(wait)).arg(metadata);
-            command.arg(group.name()).arg(group.kind().as_str()).arg(longest_ttl).arg(replicas)
+            let caller = (id, ttl, floor, attempt, rank, millis(wait), metadata);
+            let strict = strict.map(|strict| (millis(strict.longest), strict.replicas));
+            eval(acquire_script, group, (caller, group.name(), group.kind().as_str(), strict))
         }
-        Action::Renew { token } => command.arg(id).arg(token).arg(ttl).arg(replicas).arg(data_set),
-        Action::Release { token } => {
-            command.arg(id).arg(token).arg(u8::from(operation.notifies())).arg(operation.reason_name())
+        LeaseScript::Renew { token, ref data_set } => match strict {
+            None => eval(script!("renew.lua"), group, (id, token, ttl)),
+            Some(strict) => {
+                // An empty data set means that there is none to record.
+                let data_set = data_set.as_ref().map_or("", DataSetId::as_str);
+                eval(script!("renew_strict.lua"), group, (id, token, ttl, strict.replicas, data_set))
+            }
+        },
+        LeaseScript::Release { token, reason } => {
+            eval(script!("release.lua"), group, (id, token, u8::from(operation.notifies()), reason))
         }
-        Action::Announce { token } => command.arg(token),
-        Action::Look => &mut command,
+        LeaseScript::Look => eval(script!("look.lua"), group, None::<&str>),
+        LeaseScript::RaiseFloor { floor } => eval(script!("raise_floor.lua"), group, floor),
         // Here the id names the successor, or is empty.
-        Action::Resign => command.arg(id),
-        Action::RaiseFloor { floor } => command.arg(floor),
-        Action::RecordFailure { token } => {
-            command.arg(id).arg(token).arg(operation.reason_name()).arg(operation.error_text())
+        LeaseScript::Resign => eval(script!("resign.lua"), group, id),
+        LeaseScript::Job(ref job) => job_command(group, id, job),
+        LeaseScript::FollowUp(ref follow_up) => follow_up_command(operation, follow_up),
+    }
+}
+
+/// The `EVAL` of a script on the group's lease key and term key. Tuples and lists among the arguments are flattened, and
+/// `None` adds no argument.
+fn eval(script: &str, group: &Group, arguments: impl ToRedisArgs) -> Cmd {
+    #[cfg(test)]
+    let script = PLANTED_BUG.with_borrow(|bug| format!("{bug}{script}"));
+    redis::cmd("EVAL").arg(script).arg(2).arg(group.lease()).arg(group.term()).arg(arguments).take()
+}
+
+fn job_command(group: &Group, id: &str, job: &JobScript) -> Cmd {
+    match job {
+        JobScript::RecordFailure { token, reason, error } => {
+            eval(script!("record_failure.lua"), group, (id, token, reason, error))
         }
-        Action::RecordRejection { token } => command.arg(id).arg(token).arg(operation.error_text()),
-        Action::SeekVolunteer { token, lasted } => command
-            .arg(token)
-            .arg(millis(lasted))
-            .arg(operation.unreachable_key.as_deref().unwrap_or_default()),
-        Action::CountStandbys => command.arg(Vec::from_iter(slot_fields().map(|[entry, _rank]| entry))),
-        Action::Relay => command.arg(operation.relayed.as_ref().map(|script| &script.arguments)),
-        Action::Withdraw { token } => command.arg(id).arg(token),
-        Action::ConfirmParked => command.arg(id).arg(data_set).arg(longest_ttl).arg(replicas),
-        Action::ForgetReplica { missing_since } => command.arg(millis(missing_since)).arg(replicas),
-    };
-    command
+        JobScript::RecordRejection { token, error } => {
+            eval(script!("record_rejection.lua"), group, (id, token, error))
+        }
+        JobScript::SeekVolunteer { token, lasted, unreachable_key } => {
+            let key = unreachable_key.as_deref().unwrap_or_default();
+            eval(script!("seek_volunteer.lua"), group, (token, millis(*lasted), key))
+        }
+        JobScript::CountStandbys => {
+            let entries = Vec::from_iter(slot_fields().map(|[entry, _rank]| entry));
+            eval(script!("read_standbys.lua"), group, entries)
+        }
+        JobScript::Relay { text, arguments } => eval(text, group, arguments),
+    }
+}
+
+fn follow_up_command(operation: &LeaseOperation, follow_up: &FollowUpScript) -> Cmd {
+    let LeaseOperation { group, strict, .. } = operation;
+    let id = operation.id.as_str();
+    let replicas = strict.map(|strict| strict.replicas);
+    match follow_up {
+        FollowUpScript::Announce { token } => eval(script!("announce.lua"), group, token),
+        FollowUpScript::Withdraw { token } => eval(script!("withdraw.lua"), group, (id, token)),
+        FollowUpScript::ConfirmParked { data_set } => {
+            let longest_ttl = strict.map(|strict| millis(strict.longest));
+            eval(script!("confirm_parked.lua"), group, (id, data_set.as_str(), longest_ttl, replicas))
+        }
+        FollowUpScript::ForgetReplica { missing_since } => {
+            eval(script!("forget_replica.lua"), group, (millis(*missing_since), replicas))
+        }
+    }
 }
 
 /// Parses the reply to an operation. An error is passed on, with advice if a key has the wrong type. `None` if the
 /// reply is invalid for the operation's script.
 pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Result<ScriptReply, CallError>> {
     match reply {
-        Ok(reply) if operation.action == Action::Relay => Some(Ok(Answer::Relayed(Box::new(reply)).into())),
+        Ok(reply) if matches!(operation.script, LeaseScript::Job(JobScript::Relay { .. })) => {
+            Some(Ok(Answer::Job(JobAnswer::Relayed(Box::new(reply))).into()))
+        }
         Ok(reply) => parse_reply(operation, &reply).map(Ok),
         Err(error) => Some(Err(explain_wrong_key(&operation.group, error))),
     }
@@ -153,7 +166,7 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
     let (word, rest) = items.split_first()?;
     let word = text(word)?;
     // An acquire wins, parks or reserves a free lease, so it never reports one.
-    let may_be_vacant = !matches!(operation.action, Action::Acquire { .. });
+    let may_be_vacant = !matches!(operation.script, LeaseScript::Acquire { .. });
     match (word, rest) {
         ("held", details) => Some(parse_held(operation, details)?.into()),
         ("vacant", []) if may_be_vacant => Some(Answer::Vacant.into()),
@@ -161,13 +174,10 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
     }
 }
 
-/// Parses a reply that only this action's script gives. "ghost" means that the request arrived too late to apply.
+/// Parses a reply that only this operation's script gives. "ghost" means that the request arrived too late to apply.
 fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Option<ScriptReply> {
-    let bare = |expected: &str, answer: Answer| {
-        (word == expected && rest.is_empty()).then(|| ScriptReply::from(answer))
-    };
-    match operation.action {
-        Action::Acquire { floor, .. } => match (word, rest) {
+    match operation.script {
+        LeaseScript::Acquire { floor, .. } => match (word, rest) {
             ("won", [token, time, data_set @ ..]) => {
                 with_data_set_if_strict(operation, parse_win(token, time, floor)?, data_set)
             }
@@ -176,39 +186,66 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
                 // A data set follows only if `ConfirmParked` must still record it, once replicas acknowledge the lease.
                 if data_set.is_empty() { Some(answer.into()) } else { with_data_set(answer, data_set) }
             }
-            _ => bare("ghost", Answer::Outdated),
+            ("ghost", []) => Some(Answer::Outdated.into()),
+            _ => None,
         },
-        Action::Renew { .. } => {
+        LeaseScript::Renew { .. } => {
             let ("renewed" | "resign", [left, data_set @ ..]) = (word, rest) else { return None };
             // "resign" is a renewal that also asks the leader to step down. `left` is the lease's time left before the
             // renewal. If somebody had removed the expiry, the full ttl stands in.
             let left = parse_remaining(left)?.unwrap_or(operation.ttl);
             with_data_set_if_strict(operation, Answer::Renewed { left, resign: word == "resign" }, data_set)
         }
-        Action::Release { .. } => match (word, rest) {
+        LeaseScript::Release { .. } => match (word, rest) {
             ("released", [publish_error]) => {
                 warn_of_failed_publish(operation.group.name(), text(publish_error)?);
                 Some(Answer::Released.into())
             }
-            _ => bare("released", Answer::Released).or(bare("handed", Answer::HandedOver)),
+            ("released", []) => Some(Answer::Released.into()),
+            ("handed", []) => Some(Answer::HandedOver.into()),
+            _ => None,
         },
-        Action::Withdraw { .. } => bare("released", Answer::Released),
-        Action::RaiseFloor { .. } => bare("recorded", Answer::Recorded),
-        Action::RecordFailure { .. } | Action::RecordRejection { .. } | Action::ForgetReplica { .. } => {
-            bare("recorded", Answer::Recorded).or(bare("ghost", Answer::Outdated))
+        LeaseScript::RaiseFloor { .. } => {
+            (word == "recorded" && rest.is_empty()).then(|| Answer::Recorded.into())
         }
-        Action::SeekVolunteer { .. } => {
-            bare("recorded", Answer::Recorded).or(bare("volunteered", Answer::Volunteered))
+        LeaseScript::Look | LeaseScript::Resign => None,
+        LeaseScript::Job(ref job) => parse_job_reply(operation, job, word, rest).map(ScriptReply::from),
+        LeaseScript::FollowUp(ref follow_up) => {
+            parse_follow_up_reply(follow_up, word, rest).map(ScriptReply::from)
         }
-        Action::CountStandbys => {
-            let ("standbys", [now_ms, Value::Array(entries)]) = (word, rest) else { return None };
+    }
+}
+
+fn parse_job_reply(
+    operation: &LeaseOperation,
+    job: &JobScript,
+    word: &str,
+    rest: &[Value],
+) -> Option<Answer> {
+    use JobScript::{CountStandbys, RecordFailure, RecordRejection, SeekVolunteer};
+
+    match (job, word, rest) {
+        (RecordFailure { .. } | RecordRejection { .. } | SeekVolunteer { .. }, "recorded", []) => {
+            Some(Answer::Recorded)
+        }
+        (RecordFailure { .. } | RecordRejection { .. }, "ghost", []) => Some(Answer::Outdated),
+        (SeekVolunteer { .. }, "volunteered", []) => Some(Answer::Job(JobAnswer::Volunteered)),
+        (CountStandbys, "standbys", [now_ms, Value::Array(entries)]) => {
             let now_ms = text(now_ms)?.parse().ok()?;
             let live = entries.iter().filter_map(|entry| StandbyEntry::parse_live(text(entry)?, now_ms));
-            Some(Answer::Standbys(live.filter(|entry| entry.id != operation.id.as_str()).count()).into())
+            let others = live.filter(|entry| entry.id != operation.id.as_str());
+            Some(Answer::Job(JobAnswer::Standbys(others.count())))
         }
-        Action::Look | Action::Resign | Action::Relay | Action::Announce { .. } | Action::ConfirmParked => {
-            None
-        }
+        _ => None,
+    }
+}
+
+fn parse_follow_up_reply(follow_up: &FollowUpScript, word: &str, rest: &[Value]) -> Option<Answer> {
+    match (follow_up, word, rest) {
+        (FollowUpScript::Withdraw { .. }, "released", []) => Some(Answer::Released),
+        (FollowUpScript::ForgetReplica { .. }, "recorded", []) => Some(Answer::Recorded),
+        (FollowUpScript::ForgetReplica { .. }, "ghost", []) => Some(Answer::Outdated),
+        _ => None,
     }
 }
 

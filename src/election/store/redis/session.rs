@@ -11,7 +11,7 @@ use redis::Cmd;
 use super::codec::{command, first_acquire_command, read_reply};
 use super::eviction::unwrap_and_warn_of_eviction;
 use crate::base::Instant;
-use crate::election::model::{Action, Answer, LeaseOperation, ScriptReply};
+use crate::election::model::{Answer, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
 use crate::election::rules::succession::HEAD_START;
 use crate::election::store::Session;
 use crate::redis::{
@@ -80,7 +80,7 @@ impl RedisSession {
         deadline: &Deadline,
     ) -> (Replies, Option<Reply>, CallRoute) {
         let Some(first) = batch.first() else { return (Vec::new(), None, CallRoute::default()) };
-        let is_acquire = |operation: &LeaseOperation| matches!(operation.action, Action::Acquire { .. });
+        let is_acquire = |operation: &LeaseOperation| matches!(operation.script, LeaseScript::Acquire { .. });
         // The session's first acquire also reads the eviction policy, to warn if Redis may evict the lease.
         let first_acquire = if self.has_read_policy { None } else { batch.iter().position(is_acquire) };
 
@@ -148,8 +148,10 @@ impl RedisSession {
     ) {
         // This sleeps at most once: only shards release several leases in a batch, and they name no successor.
         for (operation, result) in batch.iter().zip(results) {
-            if let (Action::Release { token }, Ok(Answer::HandedOver)) = (operation.action, &result) {
-                let announcement = operation.followed_by(Action::Announce { token });
+            if let (&LeaseScript::Release { token, .. }, Ok(Answer::HandedOver)) =
+                (&operation.script, &result)
+            {
+                let announcement = operation.followed_by(FollowUpScript::Announce { token });
                 self.announce_after_head_start(&announcement, route, deadline);
                 *result = Ok(Answer::Released);
             }
@@ -174,7 +176,7 @@ impl RedisSession {
 /// Whether a failover could explain this result: its outcome is unknown, or a renewal has found its lease gone.
 fn suggests_replaced_primary(operation: &LeaseOperation, result: &Result<Answer, CallError>) -> bool {
     match result {
-        Ok(Answer::Held(_) | Answer::Vacant) => matches!(operation.action, Action::Renew { .. }),
+        Ok(Answer::Held(_) | Answer::Vacant) => matches!(operation.script, LeaseScript::Renew { .. }),
         Ok(_) => false,
         Err(error) => error.outcome() == Outcome::Unknown,
     }

@@ -25,18 +25,9 @@ use crate::election::store::sealed::Open;
 use crate::redis::tests::{CAP, LONG, Peer, SHORT, SLACK, VACANT, assert_says, serve};
 use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
 
-fn operation(action: Action) -> LeaseOperation {
-    LeaseOperation {
-        group: example(),
-        id: InstanceId::from("me"),
-        ttl: Duration::from_secs(5),
-        action,
-        strict: None,
-        reason: None,
-        data_set: None,
-        unreachable_key: None,
-        relayed: None,
-    }
+fn operation(script: impl Into<LeaseScript>) -> LeaseOperation {
+    let ttl = Duration::from_secs(5);
+    LeaseOperation { group: example(), id: InstanceId::from("me"), ttl, strict: None, script: script.into() }
 }
 
 fn execute(session: &mut Box<dyn Session>, action: Action) -> Result<Answer, CallError> {

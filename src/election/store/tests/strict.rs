@@ -6,7 +6,7 @@ use servers::wait_until;
 
 use super::*;
 use crate::checks::Finding;
-use crate::election::model::StrictHolder;
+use crate::election::model::{FollowUpScript, StrictHolder};
 use crate::election::store::redis::codec::command;
 
 /// The longest ttl of a group in which the test waits for a parked lease to expire.
@@ -246,7 +246,7 @@ pub(super) fn an_instance_confirms_only_the_lease_that_it_parked_in_this_data_se
     let (lease, term) = (a.group.lease(), a.group.term());
     let confirm = |data_set: &str| {
         let confirm =
-            LeaseOperation { data_set: Some(data_set.into()), ..a.operation(Action::ConfirmParked) };
+            a.operation(LeaseScript::FollowUp(FollowUpScript::ConfirmParked { data_set: data_set.into() }));
         let packed = command(&confirm).get_packed_command();
         let Ok(redis::Value::Array(words)) = redis::parse_redis_value(&packed) else { panic!("a command") };
         let words = words.iter().map(|word| match word {

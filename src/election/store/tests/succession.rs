@@ -1,7 +1,6 @@
 //! When a free lease is reserved for a better instance: in an unstable group, and after an outage.
 
 use super::*;
-use crate::election::model::EndReason;
 
 struct Fleet {
     server: Server,
@@ -29,8 +28,7 @@ impl Fleet {
     /// A short term that ends for this reason, with this many standbys of the same priority.
     fn term(&mut self, priority: i64, standbys: usize, name: &'static str) {
         let token = self.attempt("leader", priority, false).expect("nobody is better");
-        let reason = Some(EndReason { name, error: String::new() });
-        let release = LeaseOperation { reason, ..self.caller.operation(Action::Release { token }) };
+        let release = self.caller.operation(LeaseScript::Release { token, reason: name });
         (0..standbys).for_each(|standby| _ = self.attempt(&standby.to_string(), priority, false));
         expect_answer(execute(&mut *self.caller.session, &[release]).remove(0), Answer::Released);
     }
@@ -90,12 +88,8 @@ fn a_step_down_gives_a_turn_after_five_short_terms_however_the_others_ended() {
         for ending in endings {
             let token = fleet.attempt("leader", 1, false).expect("nobody is better");
             fleet.attempt("standby", 0, false);
-            let reason = Some(EndReason { name: ending, error: String::new() });
-            let release = LeaseOperation {
-                reason,
-                id: "leader".into(),
-                ..fleet.caller.operation(Action::Release { token })
-            };
+            let release = fleet.caller.operation(LeaseScript::Release { token, reason: ending });
+            let release = LeaseOperation { id: "leader".into(), ..release };
             expect_answer(execute(&mut *fleet.caller.session, &[release]).remove(0), Answer::Released);
         }
         assert_eq!(fleet.attempt("leader", 1, false).is_none(), has_turn, "{endings:?}");
@@ -149,8 +143,7 @@ fn a_group_without_priorities_still_names_a_successor_after_short_terms() {
     let mut listener = listen(&store(&fleet.server.url()));
     expect_event(&mut *listener, &group, ListenerEvent::Listening);
     let token = fleet.attempt("leader", 0, false).expect("the lease is free");
-    let reason = Some(EndReason { name: "stopped", error: String::new() });
-    let release = LeaseOperation { reason, ..fleet.caller.operation(Action::Release { token }) };
+    let release = fleet.caller.operation(LeaseScript::Release { token, reason: "stopped" });
     execute(&mut *fleet.caller.session, &[release]).remove(0).expect("the server answers");
     expect_event(&mut *listener, &group, ListenerEvent::Named(token));
 }

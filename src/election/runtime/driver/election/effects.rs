@@ -13,8 +13,8 @@ use super::{AnnouncedTerm, Election, ElectionStage, IoRequest, MachineDecision};
 use crate::base::{Instant, log};
 use crate::election::leadership::{Event, Leadership};
 use crate::election::model::{
-    Action, Demotion, EndReason, Error, InstanceId, Leader, LeaseOperation, NO_EXPIRY_ADVICE, Operation,
-    Reason, Role, Strictness, UnfinishedJob,
+    Action, Demotion, Error, InstanceId, JobScript, Leader, LeaseOperation, LeaseScript, NO_EXPIRY_ADVICE,
+    Operation, Reason, Role, Strictness, UNUSED, UnfinishedJob,
 };
 use crate::election::rules::machine::{Effect, Input, UnreleasedLease};
 use crate::election::runtime::callbacks::queue::DemoteOutcome;
@@ -102,14 +102,14 @@ impl Election {
         let limit = until.saturating_duration_since(self.sent_at);
         log::trace!("group {:?}: {action:?} within {limit:?}", self.group().name());
 
-        let mut operation = self.lease_operation(action);
-        match action {
-            Action::Acquire { .. } => self.shared.update_status(|status| status.counters.attempts += 1),
-            Action::Release { token } => {
+        let mut script = LeaseScript::from(action);
+        match &mut script {
+            LeaseScript::Acquire { .. } => self.shared.update_status(|status| status.counters.attempts += 1),
+            LeaseScript::Release { token, reason } => {
                 // Another instance may win the lease before the answer arrives, so it counts as gone from now on.
                 self.note_lease_end(LeaseEnd::Released);
                 // The release also records in the store why the term has ended.
-                operation.reason = self.end_reason(token);
+                *reason = self.end_reason(*token);
             }
             // The other actions neither count as an attempt nor give up the lease.
             _ => {}
@@ -117,16 +117,16 @@ impl Election {
         IoRequest::Send(QueuedOperation {
             election: self.number(),
             purpose: Purpose::Machine { op },
-            operation,
+            operation: self.lease_operation(script),
             until,
         })
     }
 
-    /// Why the term with this token has ended, for the release to record in the store. `None` for a lease that was won
-    /// but never used. The error text is empty, because `record_failure` sends a job's error separately.
-    fn end_reason(&self, token: u64) -> Option<EndReason> {
-        let clean_up = self.term.clean_up().filter(|clean_up| clean_up.token == token)?;
-        Some(EndReason { name: clean_up.reason.as_str(), error: String::new() })
+    /// Why the term with this token has ended, for the release to record in the store. [`UNUSED`] for a lease that was
+    /// won but never used.
+    fn end_reason(&self, token: u64) -> &'static str {
+        let clean_up = self.term.clean_up().filter(|clean_up| clean_up.token == token);
+        clean_up.map_or(UNUSED, |clean_up| clean_up.reason.as_str())
     }
 
     /// Counts a term whose job has failed or hangs, and returns the request that records the failure in the store. A
@@ -156,9 +156,9 @@ impl Election {
     /// The request that stores why a term has failed. It gets the same short timeout as a look at who leads, because a
     /// renewal may have to wait for the same connection.
     fn failure_request(&self, token: u64, reason: Reason, error: &Error) -> IoRequest {
-        let mut operation = self.lease_operation(Action::RecordFailure { token });
         let error = shortened(&error.to_string()).into_owned();
-        operation.reason = Some(EndReason { name: reason.as_str(), error });
+        let script = JobScript::RecordFailure { token, reason: reason.as_str(), error };
+        let operation = self.lease_operation(LeaseScript::Job(script));
         let until = Instant::now() + self.timing.look_limit();
         IoRequest::Send(QueuedOperation {
             election: self.number(),
@@ -168,13 +168,13 @@ impl Election {
         })
     }
 
-    /// Adds this election's group, id and settings to an action.
-    fn lease_operation(&self, action: Action) -> LeaseOperation {
+    /// Adds this election's group, id and settings to a script.
+    fn lease_operation(&self, script: LeaseScript) -> LeaseOperation {
         LeaseOperation {
             id: self.id.clone(),
             ttl: self.timing.ttl,
             strict: self.timing.strict,
-            ..LeaseOperation::new(self.group(), action)
+            ..LeaseOperation::new(self.group(), script)
         }
     }
 }

@@ -1,20 +1,21 @@
 use super::*;
-use crate::election::model::{Group, look};
+use crate::election::model::{Group, UNUSED};
 
-const RELEASE: Action = Action::Release { token: 1 };
-const RECORD: Action = Action::RecordFailure { token: 1 };
+const RELEASE: LeaseScript = LeaseScript::Release { token: 1, reason: UNUSED };
+const RECORD: LeaseScript =
+    LeaseScript::Job(JobScript::RecordFailure { token: 1, reason: "failed", error: String::new() });
 
 fn at(millis: u64) -> Instant {
     Instant::from_millis(millis)
 }
 
-fn queued(election: ElectionId, action: Action, until: u64) -> QueuedOperation {
-    let operation = LeaseOperation { action, ..look(&Group::new("group").expect("a valid name")) };
+fn queued(election: ElectionId, script: LeaseScript, until: u64) -> QueuedOperation {
+    let operation = LeaseOperation::new(&Group::new("group").expect("a valid name"), script);
     QueuedOperation { election, purpose: Purpose::Machine { op: 1 }, operation, until: at(until) }
 }
 
-fn batch(queue: &mut SendQueue, now: u64) -> Vec<(ElectionId, Action)> {
-    queue.take_batch(at(now)).iter().map(|queued| (queued.election, queued.operation.action)).collect()
+fn batch(queue: &mut SendQueue, now: u64) -> Vec<(ElectionId, LeaseScript)> {
+    queue.take_batch(at(now)).into_iter().map(|queued| (queued.election, queued.operation.script)).collect()
 }
 
 fn failed_at(times: &[u64]) -> SendQueue {
@@ -67,7 +68,7 @@ fn a_pause_ends_when_the_store_is_back_a_user_asks_or_a_batch_is_full() {
         SendQueue::end_pause,
         |queue| {
             let purpose = Purpose::Question { done: crossbeam_channel::bounded(1).0 };
-            queue.waiting.push(QueuedOperation { purpose, ..queued(2, Action::Look, 22_000) });
+            queue.waiting.push(QueuedOperation { purpose, ..queued(2, LeaseScript::Look, 22_000) });
         },
         |queue| queue.waiting.extend((1..LARGEST_BATCH).map(|_| queued(2, RELEASE, 22_000))),
     ];

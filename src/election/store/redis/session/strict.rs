@@ -8,7 +8,7 @@ use redis::{Cmd, Value, cmd};
 
 use super::{RedisSession, Replies};
 use crate::base::{Instant, log, millis};
-use crate::election::model::{Answer, DataSetId, LeaseOperation, ScriptReply};
+use crate::election::model::{Answer, DataSetId, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
 use crate::election::store::redis::codec::command;
 use crate::election::store::strict::{Evaluation, ReplicaWait, StrictState, after_follow_up};
 use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome, Reply, Request};
@@ -188,8 +188,10 @@ impl StrictMode {
     /// Warns if this session parks leases in two different data sets within ten ttls, because nobody leads while the
     /// data set keeps changing. Remembers each parking for the next call.
     fn warn_if_parked_again(&mut self, follow_up: &LeaseOperation) {
-        // A follow-up names a data set only if its attempt has just parked the lease there.
-        let (Some(data_set), Some(strict)) = (&follow_up.data_set, follow_up.strict) else { return };
+        let LeaseScript::FollowUp(FollowUpScript::ConfirmParked { data_set }) = &follow_up.script else {
+            return;
+        };
+        let Some(strict) = follow_up.strict else { return };
         let now = Instant::now();
         let last = self.last_parked.replace((data_set.clone(), now));
         if let Some((last_data_set, parked_at)) = last

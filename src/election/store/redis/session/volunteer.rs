@@ -121,7 +121,7 @@ mod tests {
         let connection = store.endpoint.connection(&USAGE).expect("descriptors");
         let action =
             Action::Acquire { attempt: 1, floor: 0, wait: CAP, rank: Rank::DEFAULT, after_outage: false };
-        let acquire = LeaseOperation::new(&Group::new("shop").expect("a good name"), action);
+        let acquire = LeaseOperation::new(&Group::new("shop").expect("a good name"), action.into());
 
         let mut volunteer = Volunteer::default();
         for (request, gives_up) in [("1 ", false), ("1 ", true), ("2 ", false), ("2 ", true)] {

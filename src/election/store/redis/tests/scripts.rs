@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::election::model::{Action, LONGEST_TOKEN, Rank};
+use crate::election::store::standbys::slot_fields;
 
 const WAIT: Duration = Duration::from_secs(6);
 const RANK: &str = "6553509223372036854775808";
@@ -10,9 +11,9 @@ const ACQUIRES: Action =
 const RENEWS: Action = Action::Renew { token: 42 };
 const RELEASES: Action = Action::Release { token: 42 };
 
-fn strict(action: Action) -> LeaseOperation {
+fn strict(script: impl Into<LeaseScript>) -> LeaseOperation {
     let strict = Some(Strictness { replicas: 3, longest: Duration::from_millis(7_000) });
-    LeaseOperation { strict, ..operation(action) }
+    LeaseOperation { strict, ..operation(script) }
 }
 
 fn read_call(operation: &LeaseOperation, reply: &str) -> Option<ScriptReply> {
@@ -29,7 +30,13 @@ fn read(action: Action, reply: &str) -> Option<Answer> {
 
 #[test]
 fn the_arguments_are_in_the_order_of_the_scripts() {
-    let in_data_set = |action| LeaseOperation { data_set: Some("abc".into()), ..strict(action) };
+    let job = |script| operation(LeaseScript::Job(script));
+    let follow_up = |script| strict(LeaseScript::FollowUp(script));
+    let seek = |key: Option<&str>| {
+        job(JobScript::SeekVolunteer { token: 42, lasted: WAIT, unreachable_key: key.map(Box::from) })
+    };
+    let entries = Vec::from_iter(slot_fields().map(|[entry, _rank]| entry));
+    let entries = Vec::from_iter(entries.iter().map(String::as_str));
     for (operation, script, arguments) in [
         (
             operation(ACQUIRES),
@@ -46,9 +53,43 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         ),
         (strict(RENEWS), script!("renew_strict.lua"), &["me", "42", "5000", "3", ""]),
         (strict(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),
-        (in_data_set(RENEWS), script!("renew_strict.lua"), &["me", "42", "5000", "3", "abc"]),
-        (strict(Action::Withdraw { token: 42 }), script!("withdraw.lua"), &["me", "42"]),
-        (in_data_set(Action::ConfirmParked), script!("confirm_parked.lua"), &["me", "abc", "7000", "3"]),
+        (
+            strict(LeaseScript::Renew { token: 42, data_set: Some("abc".into()) }),
+            script!("renew_strict.lua"),
+            &["me", "42", "5000", "3", "abc"],
+        ),
+        (follow_up(FollowUpScript::Withdraw { token: 42 }), script!("withdraw.lua"), &["me", "42"]),
+        (
+            follow_up(FollowUpScript::ConfirmParked { data_set: "abc".into() }),
+            script!("confirm_parked.lua"),
+            &["me", "abc", "7000", "3"],
+        ),
+        (
+            follow_up(FollowUpScript::ForgetReplica { missing_since: WAIT }),
+            script!("forget_replica.lua"),
+            &["6000", "3"],
+        ),
+        (follow_up(FollowUpScript::Announce { token: 42 }), script!("announce.lua"), &["42"]),
+        (operation(Action::RaiseFloor { floor: 41 }), script!("raise_floor.lua"), &["41"]),
+        (operation(LeaseScript::Resign), script!("resign.lua"), &["me"]),
+        (
+            job(JobScript::RecordFailure { token: 42, reason: "silent", error: "why".into() }),
+            script!("record_failure.lua"),
+            &["me", "42", "silent", "why"],
+        ),
+        (
+            job(JobScript::RecordRejection { token: 42, error: "why".into() }),
+            script!("record_rejection.lua"),
+            &["me", "42", "why"],
+        ),
+        (seek(None), script!("seek_volunteer.lua"), &["42", "6000", ""]),
+        (seek(Some("key")), script!("seek_volunteer.lua"), &["42", "6000", "key"]),
+        (job(JobScript::CountStandbys), script!("read_standbys.lua"), &entries),
+        (
+            job(JobScript::Relay { text: "return 1", arguments: vec!["a".into(), "bc".into()] }),
+            "return 1",
+            &["a", "bc"],
+        ),
     ] {
         let packed = command(&operation).get_packed_command();
         let keys = [operation.group.lease(), operation.group.term()];

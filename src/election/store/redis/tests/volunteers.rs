@@ -30,10 +30,11 @@ impl Pair {
     }
 
     fn finds_volunteer(&mut self, lockout_seconds: u64, key: &str) -> bool {
-        let action =
-            Action::SeekVolunteer { token: self.token, lasted: Duration::from_secs(lockout_seconds) };
-        let request = LeaseOperation { unreachable_key: Some(key.into()), ..operation(action) };
-        send(&mut *self.leader, request) == Answer::Volunteered
+        let lasted = Duration::from_secs(lockout_seconds);
+        let script =
+            JobScript::SeekVolunteer { token: self.token, lasted, unreachable_key: Some(key.into()) };
+        let request = operation(LeaseScript::Job(script));
+        send(&mut *self.leader, request) == Answer::Job(JobAnswer::Volunteered)
     }
 
     fn let_standby_try(&mut self) {
