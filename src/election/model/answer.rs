@@ -51,7 +51,7 @@ pub enum Answer {
     Job(JobAnswer),
 }
 
-/// An answer that only a `JobScript` gets.
+/// An answer that only a `JobScript` gets. Some of those get `Recorded` or `Outdated` instead.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobAnswer {
     /// To a request for a volunteer: a standby has connected, and the leader should make way for it.

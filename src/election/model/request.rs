@@ -1,7 +1,7 @@
 //! What an instance asks of a store.
 //!
-//! The state machine asks for an [`Action`]. A store executes a [`LeaseOperation`], which can also come from a job or
-//! from a session.
+//! The state machine asks for an [`Action`]. A store executes a [`LeaseOperation`], which can also come
+//! from a job or from a session.
 
 use std::time::Duration;
 
@@ -110,7 +110,7 @@ impl From<Action> for LeaseScript {
     }
 }
 
-/// What is recorded or asked for the leader's job. None of these changes the lease.
+/// What is recorded or asked for the leader's job or its callbacks. None of these may change the lease.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum JobScript {
     /// Record why the term with this token has failed, unless a later one has begun.

@@ -266,8 +266,14 @@ impl Evaluation {
             Answer::Held(_) if reply.data_set.is_some() => {
                 Self::done(Err(error.with_outcome(Outcome::Refused)))
             }
-            // The other answers grant no leadership, so they need no quorum.
-            _ => Self::done(Ok(reply.answer)),
+            // These grant no leadership, so they need no quorum. A new answer must not join them unnoticed.
+            Answer::Held(_)
+            | Answer::Released
+            | Answer::HandedOver
+            | Answer::Vacant
+            | Answer::Outdated
+            | Answer::Recorded
+            | Answer::Job(_) => Self::done(Ok(reply.answer)),
         }
     }
 }

@@ -38,7 +38,7 @@ impl MemoryRecords {
         match (script, answer) {
             (_, Answer::Won { token, .. }) => begin_term(fields, operation, *token, time_us),
             (LeaseScript::Release { token, reason }, _) => {
-                end_term(fields, id, *token, reason, Some(time_us))
+                end_term(fields, id, *token, reason, Some(time_us));
             }
             (LeaseScript::Job(JobScript::RecordFailure { token, reason, error }), _) => {
                 fields.insert("failure".to_owned(), format!("{token} {time_us} {id}\n{error}"));

@@ -30,7 +30,7 @@ pub(crate) fn command(operation: &LeaseOperation) -> Cmd {
         None => script!("acquire.lua"),
         Some(_) => script!("acquire_strict.lua"),
     };
-    command_with(acquire_script, operation)
+    command_with_acquire_script(acquire_script, operation)
 }
 
 /// The command for a session's first acquire, whose script also reads the server's eviction policy.
@@ -39,11 +39,11 @@ pub(super) fn first_acquire_command(acquire: &LeaseOperation) -> Cmd {
         None => script!("first_acquire.lua"),
         Some(_) => script!("first_acquire_strict.lua"),
     };
-    command_with(script, acquire)
+    command_with_acquire_script(script, acquire)
 }
 
 /// The command for an operation. An acquire calls `acquire_script`.
-fn command_with(acquire_script: &str, operation: &LeaseOperation) -> Cmd {
+fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation) -> Cmd {
     let LeaseOperation { group, strict, .. } = operation;
     let id = operation.id.as_str();
     let ttl = millis(operation.ttl);
@@ -54,8 +54,8 @@ fn command_with(acquire_script: &str, operation: &LeaseOperation) -> Cmd {
             let metadata = operation.id.metadata().map_or_else(String::new, |text| format!("={text}"));
             let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
             let caller = (id, ttl, floor, attempt, rank, millis(wait), metadata);
-            let strict = strict.map(|strict| (millis(strict.longest), strict.replicas));
-            eval(acquire_script, group, (caller, group.name(), group.kind().as_str(), strict))
+            let strict_arguments = strict.map(|strict| (millis(strict.longest), strict.replicas));
+            eval(acquire_script, group, (caller, group.name(), group.kind().as_str(), strict_arguments))
         }
         LeaseScript::Renew { token, ref data_set } => match strict {
             None => eval(script!("renew.lua"), group, (id, token, ttl)),
