@@ -183,7 +183,9 @@ impl Leadership {
     /// - The elector stores `highest` before it releases the lease. The next term gets a larger token, whichever instance wins.
     /// - A standby takes over at once. This instance contends again after one `wait`, as after any step-down.
     ///
-    /// The call never waits for I/O. If the elector has stopped, or cannot reach Redis before its lease expires, another instance
+    /// The call sends nothing itself, but a rejection waits up to a second for the logger.
+    ///
+    /// If the elector has stopped, or cannot reach Redis before its lease expires, another instance
     /// may still get a smaller token. That term's own call then ends it in the same way.
     ///
     /// # Errors

@@ -95,38 +95,6 @@ fn a_rejection_by_a_fence_is_logged_when_it_returns_however_short_the_margin_is(
     });
 }
 
-/// More errors arrive within one wait for the logger than the queue of reports holds.
-#[test]
-fn a_slow_logger_costs_on_error_none_of_a_flood() {
-    const SHARDS: usize = 400;
-    in_own_process(|| {
-        let ((started, terms), (reported, errors)) = (unbounded(), unbounded());
-        let names = (0..SHARDS).map(|number| number.to_string());
-        let _shards = Shards::builder(MemoryStore::new(), "feeds", names)
-            .ttl(LONG)
-            .wait(LONG)
-            .safety_margin(MARGIN)
-            .on_promote(move |_, leadership| _ = started.send(leadership))
-            .on_error(move |_, _| _ = reported.send(()))
-            .start()
-            .expect("it starts");
-        let terms = Vec::from_iter((0..SHARDS).map(|_| terms.recv_timeout(CAP).expect("a term")));
-
-        // Only now, since no callback waits for a logger that is already far behind.
-        slow_log::install();
-        for (failed, leadership) in terms.iter().enumerate() {
-            leadership.fail(ERROR);
-            // A pace that `on_error` can follow on a busy machine, if it does not wait.
-            if failed % 50 == 0 {
-                thread::sleep(Duration::from_millis(20));
-            }
-        }
-        for _ in 0..SHARDS {
-            errors.recv_timeout(CAP).expect("each failure is reported");
-        }
-    });
-}
-
 #[test]
 fn on_error_follows_its_error() {
     in_own_process(|| {

@@ -222,6 +222,41 @@ fn callbacks_do_not_keep_waiting_for_a_blocked_logger() {
     });
 }
 
+/// More errors arrive during one wait for the logger than the queue of reports holds.
+#[test]
+fn a_blocked_logger_costs_on_error_none_of_a_flood() {
+    const SHARDS: usize = 400;
+    const STEP: usize = 50;
+    in_own_process(|| {
+        let ((started, terms), (reported, errors)) = (unbounded(), unbounded());
+        let names = (0..SHARDS).map(|number| number.to_string());
+        let _shards = Shards::builder(MemoryStore::new(), "feeds", names)
+            .ttl(LONG)
+            .wait(LONG)
+            .safety_margin(Duration::from_secs(10)) // A callback may wait for a second.
+            .on_promote(move |_, leadership| _ = started.send(leadership))
+            .on_error(move |_, _| _ = reported.send(()))
+            .start()
+            .expect("it starts");
+        let terms = Vec::from_iter((0..SHARDS).map(|_| terms.recv_timeout(CAP).expect("a term")));
+
+        // Only now, since no callback waits for a logger that has long been blocked.
+        let _blocked = BLOCKING.0.lock().expect("no panic");
+        log::set_logger(&BLOCKING).expect("the process has no other logger");
+        log::set_max_level(LevelFilter::Warn);
+        for (step, terms) in terms.chunks(STEP).enumerate() {
+            terms.iter().for_each(|leadership| leadership.fail("the disk is full"));
+
+            // Lets `on_error` catch up on a busy machine, but not one that waits for the logger.
+            let limit = Instant::now() + 120 * MS;
+            while errors.len() < step * STEP && Instant::now() < limit {
+                thread::sleep(MS);
+            }
+        }
+        eventually(CAP, || (errors.len() == SHARDS).then_some(()).ok_or(errors.len()));
+    });
+}
+
 #[test]
 fn messages_that_a_blocked_logger_has_no_room_for_are_counted() {
     in_own_process(|| {
