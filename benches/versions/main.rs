@@ -21,6 +21,8 @@ use taskrunner::runner::{Builder, Context, Queue, Task, TaskRunner};
 
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
 const PAIRS: usize = 15;
+/// A drain's rate varies almost twofold from trial to trial, so its median needs more pairs.
+const DRAIN_PAIRS: usize = 80;
 /// The label, the kind of trial, its number of tasks, and the lowest ratio to an earlier commit. Dispatches pay
 /// for a script that chooses ids.
 const RATES: [(&str, &str, u32, f64); 6] = [
@@ -68,7 +70,7 @@ fn main() -> ExitCode {
 
 fn compare_builds(server: &Server, old: &Path, new: &Path) {
     let both = |kind, tasks| pairs(server, PAIRS, [(old, kind, tasks), (new, kind, tasks)]);
-    let drain = both("drain", 200_000);
+    let drain = pairs(server, DRAIN_PAIRS, [(old, "drain", 100_000), (new, "drain", 100_000)]);
     row("no-op tasks/s", &drain, 0, Some(AtLeast(0.95)));
     // Ten times as large fetches take about 2.5 MB more at full speed.
     row("peak heap and stacks meanwhile, kB", &drain, 3, Some(AtMost(2.5)));
