@@ -312,7 +312,7 @@ impl Bug {
                 *answer = Answer::Renewed { left: ttl, resign: false };
             }
             (Self::VolunteerIgnored, LeaseScript::Job(JobScript::SeekVolunteer { .. }), answer) => {
-                *answer = Answer::Recorded
+                *answer = Answer::Recorded;
             }
             (Self::RequestCountsAsAnswer, LeaseScript::Job(JobScript::SeekVolunteer { .. }), answer) => {
                 *answer = Answer::Job(JobAnswer::Volunteered);
@@ -369,7 +369,7 @@ impl Bug {
             (Self::AcquireTakesAnyLease, LeaseScript::Acquire { .. })
             | (Self::ReleaseIgnoresHolder, LeaseScript::Release { .. }) => *lease = None,
             (Self::EarlierAnswerCounts, LeaseScript::Job(JobScript::SeekVolunteer { lasted, .. })) => {
-                *lasted = Duration::MAX
+                *lasted = Duration::MAX;
             }
             (Self::VolunteerNotNamed, LeaseScript::Job(JobScript::SeekVolunteer { token, .. })) => *token = 0,
             (Self::FloorNotRaised, LeaseScript::RaiseFloor { floor }) => *floor = 0,
