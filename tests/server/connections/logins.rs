@@ -24,7 +24,7 @@ pub(crate) const OF_CLUSTER: [&str; 1] = ["+asking"];
 
 pub(crate) const OF_SENTINEL: [&str; 3] = ["-@all", "+sentinel|get-master-addr-by-name", "+sentinel|master"];
 
-/// The rights that a user needs, as documented for `RedisStore`.
+/// The rights that a user needs, as the guide documents them.
 const KEYS: [&str; 2] = ["~taskrunner:leader:*", "~{taskrunner:leader:*"];
 
 const CHANNELS: [&str; 2] = ["resetchannels", "&taskrunner:leader:*"];
@@ -49,7 +49,8 @@ pub(crate) fn rights() -> Vec<&'static str> {
 
 #[test]
 fn the_documentation_names_the_rights_that_are_tested() {
-    let text = include_str!("../../../src/election/store/redis.rs");
+    // A table's cell has to escape a `|`.
+    let text = include_str!("../../../src/guide/redis.md").replace(r"\|", "|");
     for right in rights().into_iter().chain(OF_STRICT).chain(OF_CLUSTER).chain(OF_SENTINEL) {
         assert!(text.contains(right), "{right}");
     }
