@@ -513,12 +513,15 @@ impl FetchedBatches {
     /// Shows `visit` the next entries whose tasks have not started, the oldest first, unless `wanted` has been among them. They
     /// end before the first batch that `is_confirmed` rejects. Workers can still take them meanwhile.
     ///
+    /// `confirm` runs right before that, so that it can renew the batches' confirmations.
+    ///
     /// Each entry is shown only once. To keep their order, this first waits for the preview of another thread, and does nothing if
     /// that outlasts `limit`.
     pub(crate) fn preview(
         &self,
         wanted: &FetchedEntry,
         limit: Duration,
+        confirm: impl FnOnce(),
         is_confirmed: impl Fn(&EntryBatch) -> bool,
         visit: impl FnOnce(&[FetchedEntry]),
     ) {
@@ -534,6 +537,7 @@ impl FetchedBatches {
         drop(is_previewing);
 
         let _guard = PreviewGuard(self);
+        confirm();
         visit(&self.next_preview(is_confirmed));
     }
 

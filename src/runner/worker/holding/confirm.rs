@@ -133,10 +133,20 @@ pub(crate) fn confirm_batch(
     batch: &EntryBatch,
     limit: Duration,
 ) -> Result<(), Error> {
+    confirm_batches(instance, queue, &[batch], limit)
+}
+
+/// The same for several batches, which share their calls.
+pub(crate) fn confirm_batches(
+    instance: &Instance,
+    queue: &QueueState,
+    batches: &[&EntryBatch],
+    limit: Duration,
+) -> Result<(), Error> {
     let stream = &queue.store.keys.stream;
     let mut connection = queue.store.connection(&instance.exiting, limit);
     on_one_server(&mut connection, stream, |connection, generation| {
-        confirm(instance, queue, connection, generation, &[batch], |batch| !queue.is_confirmed(batch))
+        confirm(instance, queue, connection, generation, batches, |batch| !queue.is_confirmed(batch))
     })
     .map_err(|error| {
         Error::call(format!("check that this instance still holds its tasks of the stream {stream:?}"), error)

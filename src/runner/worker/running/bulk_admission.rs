@@ -4,6 +4,7 @@
 //! take a round trip to get one, or to be held back. So the worker that meets the first asks for those behind it too.
 
 use std::collections::HashSet;
+use std::sync::Arc;
 
 use super::handler::Handler;
 use super::held_task::HeldTask;
@@ -11,6 +12,7 @@ use crate::base::log;
 use crate::runner::model::{LaneList, TaskMessage, belongs_to_other_group};
 use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
 use crate::runner::store::{PermitRequest, fits_script};
+use crate::runner::worker::holding::confirm::confirm_batches;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
@@ -36,7 +38,8 @@ pub(super) fn ask_with_others(
     }
 
     let is_confirmed = |batch: &EntryBatch| queue.is_confirmed(batch);
-    queue.fetched.preview(fetched, instance.settings.call_limit, is_confirmed, |entries| {
+    let confirm = || renew_confirmations(instance, queue);
+    queue.fetched.preview(fetched, instance.settings.call_limit, confirm, is_confirmed, |entries| {
         let tasks = without_permits(instance, queue, entries);
         // A call for a single task would save nothing.
         if tasks.len() > 1 {
@@ -50,6 +53,20 @@ pub(super) fn ask_with_others(
         BulkAnswer::Admitted
     } else {
         BulkAnswer::Undecided
+    }
+}
+
+/// Each new connection voids the confirmations, and a burst of tasks opens several. A single unconfirmed batch
+/// would then make all tasks behind it ask alone.
+fn renew_confirmations(instance: &Instance, queue: &QueueState) {
+    let batches = queue.fetched.all();
+    let unconfirmed =
+        Vec::from_iter(batches.iter().map(Arc::as_ref).filter(|batch| !queue.is_confirmed(batch)));
+    if !unconfirmed.is_empty()
+        && let Err(error) = confirm_batches(instance, queue, &unconfirmed, instance.settings.call_limit)
+    {
+        // Each task's own check follows, and reports the error if it lasts.
+        log::debug!("{error}");
     }
 }
 
