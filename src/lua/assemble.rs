@@ -7,8 +7,7 @@
 //! string or comment may therefore span lines.
 //!
 //! Redis also runs every definition on every call, so a script loses the functions that it never names. Such a definition
-//! starts with an unindented `local function`, and ends on that line or with the next unindented `end`. Most
-//! one-line functions are dropped too, because `inline.rs` replaces their calls.
+//! starts with an unindented `local function`, and ends on that line or with the next unindented `end`.
 //!
 //! A script's *fast path* is its code before its last group of unindented includes. Functions that it does not need are defined
 //! after it. So no name may be declared twice at the top level, which `layout.rs` checks along with the indentation.
@@ -18,7 +17,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::inline::Inliner;
 use super::layout::LayoutCheck;
 use super::tokens::{is_string, tokens, without_comment};
 
@@ -122,14 +120,11 @@ impl Assembly<'_> {
 
     fn text(&self) -> Result<String, String> {
         let mut layout = LayoutCheck::default();
-        let mut inliner = Inliner::default();
         let mut lines = Vec::new();
         for Line { code, path, number } in &self.lines {
-            let located = |error| format!("{path}:{number}: {error}");
-            lines.push(inliner.inline(code).map_err(located)?);
-            layout.check(code).map_err(located)?;
+            layout.check(code).map_err(|error| format!("{path}:{number}: {error}"))?;
+            lines.push(*code);
         }
-        let lines: Vec<_> = lines.iter().map(String::as_str).collect();
         let (fast_path, rest) = lines.split_at(self.fast_path_end);
         let (fast_path, postponed) = split_off_unused_functions(fast_path);
         let (rest, _) = split_off_unused_functions(&[&postponed, rest].concat());

@@ -2,7 +2,6 @@
 
 mod assemble;
 mod constants;
-mod inline;
 mod layout;
 mod tokens;
 

@@ -30,7 +30,7 @@ pub(crate) fn tokens(mut text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// The string, name, number or single character with which this text starts.
-pub(crate) fn first_token(text: &str) -> Option<&str> {
+fn first_token(text: &str) -> Option<&str> {
     let first = text.chars().next()?;
     let length = match first {
         '\'' | '"' => length_of_string(text, first),

@@ -2,8 +2,6 @@
 
 #[path = "../../src/lua/assemble.rs"]
 mod assemble;
-#[path = "../../src/lua/inline.rs"]
-mod inline;
 #[path = "../../src/lua/layout.rs"]
 mod layout;
 #[path = "../../src/lua/tokens.rs"]
@@ -54,11 +52,9 @@ fn a_constants_name_stays_in_a_string_and_as_a_field() {
 
 #[test]
 fn a_comment_at_the_end_of_a_line_has_no_effect() {
-    assert_eq!(
-        inlined("local functions = 1 -- a string", "x = 2 -- it's math"),
-        "local functions = 1\nx = 2"
-    );
-    assert_eq!(inlined("local function unused()\n  f()\nend -- of unused", "x = 1"), "x = 1");
+    let source = "local function unused()\n  f()\nend -- of unused\nlocal functions = 1 -- it's no string";
+    let assembled = assemble_all(&files(&[("script.lua", source)]));
+    assert_eq!(assembled, Ok(files(&[("script.lua", "local functions = 1\n")])));
 }
 
 /// Git may convert line ends in a checkout on Windows.
@@ -94,7 +90,6 @@ fn a_mistake_in_a_source_names_its_file() {
         ("local function g()\nf()\nend", not_laid_out),
         ("local function g()\n  f() end\n  x = 2", not_laid_out),
         ("local x = 1\nlocal y, x = 2, 3", "b.lua:2: `x` is declared a second time"),
-        ("-- Counts.\nlocal math", "b.lua:2: `math` must keep its meaning, so it may only be called"),
     ] {
         let sources = files(&[("a.lua", "--#include \"b.lua\""), ("b.lua", text)]);
         assert_eq!(assemble_all(&sources), Err(expected.to_owned()));
@@ -106,8 +101,7 @@ fn a_mistake_in_a_source_names_its_file() {
 fn luacheck_accepts_every_script_as_assembled() {
     let Some(luacheck) = luacheck() else { return };
     // A script may leave a constant of an include unused (211, 231), and include files after naming its inputs (431).
-    // An inlined comparison may be negated (581).
-    let options = "--quiet --std lua51 --no-max-line-length --ignore 211 231 581 \
+    let options = "--quiet --std lua51 --no-max-line-length --ignore 211 231 \
                    431/queue 431/lease 431/term_key 431/caller 431/holder \
                    --read-globals redis cjson cmsgpack KEYS ARGV --";
     let all = lua_files(Path::new(ASSEMBLED));
@@ -153,95 +147,6 @@ fn a_part_defines_the_functions_that_only_it_needs() {
                   return (function(x)\nopen_inner(of_both)\nend\n)(...)\nend\n\
                   shared(open_outer)\n";
     assert_eq!(assemble_all(&files(&[("script.lua", source)])), Ok(files(&[("script.lua", script)])));
-}
-
-/// Assembles a script that has these definitions, and then this line.
-fn inlined(definitions: &str, line: &str) -> String {
-    let sources = files(&[("script.lua", &format!("{definitions}\n{line}"))]);
-    assemble_all(&sources).expect("the source is valid")["script.lua"].trim_end().to_owned()
-}
-
-#[test]
-fn a_call_of_an_accessor_becomes_its_expression() {
-    let accessors = "local function join(a, b) return a .. ' a\\' b ' .. b.a end\n\
-                     local function parse(a) return string.match(a, '(.), (.)') end\n\
-                     local function is_short(a) return #join(a, a) < 10 end";
-    for (line, expected) in [
-        ("x = not join(b, a.b)", "x = not (b .. ' a\\' b ' .. a.b.a)"),
-        ("x, y = parse(z)", "x, y = string.match(z, '(.), (.)')"),
-        ("f(is_short(x), 1)", "f((#(x .. ' a\\' b ' .. x.a) < 10), 1)"),
-    ] {
-        assert_eq!(inlined(accessors, line), expected);
-    }
-}
-
-#[test]
-fn an_inlined_call_keeps_all_its_results_however_it_is_spaced() {
-    for (expression, expected) in [
-        ("string.match(a, '(.)(.)') ", "string.match(z, '(.)(.)')"),
-        (" string.match(a, '(.)(.)')", "string.match(z, '(.)(.)')"),
-        ("string.match (a, '(.)(.)')", "string.match (z, '(.)(.)')"),
-        ("(string.match(a, '(.)(.)'))", "(string.match(z, '(.)(.)'))"),
-        ("a and string.match(a, '(.)(.)')", "(z and string.match(z, '(.)(.)'))"),
-    ] {
-        let accessor = format!("local function parse(a) return {expression} end");
-        assert_eq!(inlined(&accessor, "x, y = parse(z)"), format!("x, y = {expected}"));
-    }
-}
-
-#[test]
-fn a_call_is_not_inlined_if_that_could_change_its_meaning() {
-    let accessor = "local function add(a, b) return a + b end";
-    for line in [
-        "x = add(next_id(), b)",
-        "x = add(a or b, b)",
-        "x = add(a, ...)",
-        "x = add(a)",
-        "x = counts.add(a, b)",
-        "x = counts:add(a, b)",
-        "x = 'add(a, b)'",
-    ] {
-        assert_eq!(inlined(accessor, line), format!("{accessor}\n{line}"));
-    }
-}
-
-#[test]
-fn a_line_that_could_give_an_accessor_or_a_library_another_meaning_is_refused() {
-    for (name, line) in [
-        ("add", "local function add(a, b) return a .. b end"),
-        ("add", "do local function add(a, b) end end"),
-        ("add", "local function  add (a, b) end"),
-        ("add", "add = subtract"),
-        ("add", "x, add = 1, subtract"),
-        ("add", "for _, add in ipairs(all) do"),
-        ("add", "local function apply(add, a)"),
-        ("type", "local type = 1"),
-        ("type", "local function type(a)"),
-        ("string", "f(function(a, string) end)"),
-        ("math", "local math"),
-    ] {
-        let sources = files(&[("a.lua", &format!("local function add(a, b) return a + b end\n{line}"))]);
-        let expected = format!("a.lua:2: `{name}` must keep its meaning, so it may only be called");
-        assert_eq!(assemble_all(&sources), Err(expected));
-    }
-}
-
-#[test]
-fn only_a_self_contained_expression_is_inlined() {
-    for expression in [
-        "a, 1",
-        "a + LIMIT",
-        "a..b",
-        "redis.call('GET', a)",
-        "{a = a}",
-        "a:a()",
-        "function() end",
-        "a;",
-        "a 'b'",
-    ] {
-        let function = format!("local function f(a) return {expression} end");
-        assert_eq!(inlined(&function, "x = f(y)"), format!("{function}\nx = f(y)"));
-    }
 }
 
 struct Source {

@@ -4,17 +4,16 @@ use harness::rounds;
 
 use super::{faults_of, program};
 
-/// Code with a guard, and the same code without it. Assembled scripts have no indentation, and their
-/// accessors are inlined.
+/// Code with a guard, and the same code without it. Assembled scripts have no indentation.
 type Guard = (&'static str, &'static str);
 
 const HAND_OVER: &[Guard] = &[
-    ("or (lane_name and (string.find(", "or (lane_name and (true or string.find("),
+    ("(lane_name and is_lane_name(lane_name))", "lane_name"),
     ("if stored and not may_have_changed", "if not may_have_changed"),
     ("if stored and not may_have_changed", "if stored"),
     ("can_hand_over = tail and", "can_hand_over ="),
-    ("(string.find(tail, prefix_when_full, 1, true) == 1)", "true"),
-    ("== 1) and not limit.coalescing", "== 1)"),
+    ("has_prefix(tail, prefix_when_full)", "true"),
+    ("prefix_when_full) and not limit.coalescing", "prefix_when_full)"),
     ("if not after_entry or sub(", "if sub("),
     ("or sub(stored, 1, after_entry - 1) ~= entry", ""),
     ("if not after_latest then return nil end", ""),
@@ -51,24 +50,24 @@ const SWAP: &[Guard] = &[
     ),
     ("has_rule(stored_limit or '', rule)", "has_rule(stored_limit, rule)"),
     // The old task, wherever it is.
-    ("then return (string.sub(fields, 1, 15)", "then return true or (string.sub(fields, 1, 15)"),
-    ("return (string.sub(message, 1, 15) ==", "return (true or string.sub(message, 1, 15) =="),
-    ("(fields[#fields] == (id .. ' 0 ')) and tag_of", "tag_of"),
-    ("' 0 ')) and tag_of(fields) == ''", "' 0 '))"),
+    ("then return is_plain_message(fields) end", "then return true end"),
+    ("is_plain_message(message) and has_first_retry_field", "has_first_retry_field"),
+    ("has_first_retry_field(fields, id) and tag_of", "tag_of"),
+    ("has_first_retry_field(fields, id) and tag_of(fields) == ''", "has_first_retry_field(fields, id)"),
     // An old task in the line.
-    ("then\nif not can_swap_in_line", "and false then\nif not can_swap_in_line"),
+    ("if has_line(lane) then\nif not can_swap_in_line", "if false then\nif not can_swap_in_line"),
     ("if not can_swap_in_line(queue, lane, fields, plan.now) then return nil end", ""),
     ("if lane.first ~= lane.last then return false end", ""),
     ("if size_of(new_fields) > INLINE_BYTES then return false end", ""),
     ("if not old_fields or", "if"),
-    ("(type(old_fields) == 'number') or", ""),
+    ("is_stored_apart(old_fields) or", ""),
     ("or has_other_lanes then return false", "then return false"),
     ("if not ends_without_effects(lane.first, old_fields) then return false end", ""),
     ("return lane.admitted > 0 or lane.timer > now", "return true"),
     // An old task in the stream.
     ("if not entry then return nil end\nreturn {lane", "return {lane"),
     ("value_of(groups[i], 'name') == queue.group then return (", "true then return ("),
-    ("then entry = entry_in_task", "or true then entry = entry_in_task"),
+    ("if not has_holder(lane) then entry = entry_in_task", "if true then entry = entry_in_task"),
     ("if groups.err then return nil end", ""),
     ("if not plan.delivered then return nil end", ""),
     ("lane.admitted ~= 1 or not lane.latest", "not lane.latest"),
@@ -83,15 +82,15 @@ const SWAP: &[Guard] = &[
     ("last_swap.stored)\ncheck_access(queue.tasks, 'HDEL')", "last_swap.stored)"),
     ("check_access(queue.stream, 'XDEL')\nfor _, swap", "for _, swap"),
     ("check_access(queue.checks, 'ZADD', 'ZREM')", ""),
-    ("swap.is_in_stream and not (swap.lane.entry ~= false)", "swap.is_in_stream"),
+    ("swap.is_in_stream and not has_holder(swap.lane)", "swap.is_in_stream"),
     ("moves_check = swap.is_in_stream and", "moves_check ="),
     // What it writes.
     ("if added == id then return id end", "if true then return id end"),
-    ("then\nredis.call('ZADD', queue.checks", "or true then\nredis.call('ZADD', queue.checks"),
+    ("not has_holder(lane) then\nredis.call('ZADD', queue.checks", "true then\nredis.call('ZADD', queue.checks"),
     ("if may_be_indexed then", "if true then"),
     ("may_be_indexed then redis.pcall", "may_be_indexed then redis.call"),
     ("lane.place = lane.place or swap.entry", "lane.place = swap.entry"),
-    ("(lane.quiet_until ~= nil) then lane.held_since", "false then lane.held_since"),
+    ("if not is_debouncing(lane) then lane.held_since", "if true then lane.held_since"),
     ("if i == 1 or i == #tasks then", "if i == 1 then"),
     ("if i == 1 or i == #tasks then", "if i == #tasks then"),
     (
