@@ -408,7 +408,8 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                     Action::Renew { token }.into()
                 }
                 9..12 => Action::Release { token }.into(),
-                12 => dice.pick(&[LeaseScript::Look, LeaseScript::Resign]).clone(),
+                12 if dice.below(2) == 0 => LeaseScript::Look,
+                12 => LeaseScript::Resign { successor: (dice.below(2) == 1).then(|| ids[who].clone()) },
                 17 => LeaseScript::RaiseFloor {
                     floor: (token + dice.pick(&[0, 1, 1 << 30])).min(HIGHEST_FLOOR),
                 },
@@ -431,8 +432,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 }
             };
             let strict = strict.then_some(Strictness { replicas, longest });
-            let names_nobody = action == LeaseScript::Resign && dice.below(2) == 0;
-            let id = if names_nobody { &InstanceId::default() } else { &ids[who] };
+            let id = &ids[who];
             let kind = match pair.act(Manner { id, ttl, strict, ending }, action) {
                 Ok(Answer::Won { token, .. }) => {
                     tokens.push(token);
@@ -488,7 +488,7 @@ fn the_model_finds_volunteers_as_the_scripts_do() {
         pair.advance(Duration::from_millis(*dice.pick(&[1, 1, 1, 5000, 9999, 10_000, 50_000])));
         let id = dice.pick(&ids);
         let action = match dice.below(12) {
-            0 => LeaseScript::Resign,
+            0 => LeaseScript::Resign { successor: Some(id.clone()) },
             1..4 => Action::Release { token }.into(),
             4..8 => {
                 let lasted = Duration::from_secs(*dice.pick(&[12, 100]));

@@ -77,8 +77,8 @@ pub fn resign_to(
     let mut session = lend_session(store)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
 
-    // In this request, the id names the successor. An empty id names none.
-    let request = LeaseOperation { id: id.into(), ..LeaseOperation::new(&group, LeaseScript::Resign) };
+    let successor = if id.is_empty() { None } else { Some(id.into()) };
+    let request = LeaseOperation::new(&group, LeaseScript::Resign { successor });
     let answer = session.execute_one(request, &deadline);
     let answer = answer.map_err(|error| Error::store(Operation::Resign, group.name(), error))?;
 

@@ -86,9 +86,8 @@ pub(crate) enum LeaseScript {
     Look,
     /// See [`Action::RaiseFloor`].
     RaiseFloor { floor: u64 },
-    /// Ask whoever holds the lease to step down. It learns this with its next renewal. The operation's id names the
-    /// successor, or is empty.
-    Resign,
+    /// Ask whoever holds the lease to step down. It learns this with its next renewal.
+    Resign { successor: Option<InstanceId> },
     /// Sent for the leader's job.
     Job(JobScript),
     /// Sent by a session itself, because of the reply to another script.

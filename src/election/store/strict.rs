@@ -57,7 +57,7 @@ impl StrictRule {
             LeaseScript::Acquire { .. } | LeaseScript::Renew { .. } => Self::NeedsQuorum,
             LeaseScript::Look | LeaseScript::Job(JobScript::CountStandbys) => Self::OnlyReads,
             LeaseScript::Release { .. }
-            | LeaseScript::Resign
+            | LeaseScript::Resign { .. }
             | LeaseScript::RaiseFloor { .. }
             | LeaseScript::Job(_)
             | LeaseScript::FollowUp(_) => Self::InterruptsRenewals,

@@ -254,10 +254,10 @@ fn a_leader_is_asked_to_resign_with_its_next_renewal(store: &TestStore<'_>) {
     }
     let group = group();
     let (mut a, mut b) = (store.instance(&group, "a"), store.instance(&group, "b"));
-    expect_answer(b.act(LeaseScript::Resign), Answer::Vacant);
+    expect_answer(b.act(LeaseScript::Resign { successor: None }), Answer::Vacant);
     let token = a.win();
     assert!(!is_asked(a.renew(token)));
-    assert_eq!(expect_held(b.act(LeaseScript::Resign)).token, Some(token));
+    assert_eq!(expect_held(b.act(LeaseScript::Resign { successor: None })).token, Some(token));
     assert!(is_asked(a.renew(token)) && is_asked(a.renew(token)), "also if the first answer is lost");
     let next = a.win();
     assert!(!is_asked(a.renew(next)), "the request was for the term before");

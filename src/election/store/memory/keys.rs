@@ -133,8 +133,9 @@ impl GroupKeys {
             }
             LeaseScript::Look => Ok(self.look(server.now).into()),
             LeaseScript::RaiseFloor { floor } => Ok(self.raise_floor(floor, server.now).into()),
-            // Here the id names the successor, not the caller.
-            LeaseScript::Resign => Ok(self.ask_to_resign(id, server.now).into()),
+            LeaseScript::Resign { ref successor } => {
+                Ok(self.ask_to_resign(successor.clone(), server.now).into())
+            }
             LeaseScript::Job(ref job) => Ok(self.execute_for_job(id, job, server).into()),
             LeaseScript::FollowUp(ref follow_up) => Ok(self.follow_up(operation, follow_up, server)?.into()),
         }
@@ -335,12 +336,11 @@ impl GroupKeys {
 
     /// Asks the leader to step down with its next renewal, and says who holds the lease. `successor` is the standby
     /// that should lead next, or is empty to leave that open.
-    fn ask_to_resign(&mut self, successor: &InstanceId, now: Duration) -> Answer {
+    fn ask_to_resign(&mut self, successor: Option<InstanceId>, now: Duration) -> Answer {
         let answer = self.look(now);
         // A lease without a token is parked or belongs to a Go instance, so nobody would read the request.
         if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
             self.resign = Some(*token);
-            let successor = if successor.as_str().is_empty() { None } else { Some(successor.clone()) };
             self.standbys.name_successor(successor);
         }
         answer

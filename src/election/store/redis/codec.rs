@@ -70,8 +70,9 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
         }
         LeaseScript::Look => eval(script!("look.lua"), group, None::<&str>),
         LeaseScript::RaiseFloor { floor } => eval(script!("raise_floor.lua"), group, floor),
-        // Here the id names the successor, or is empty.
-        LeaseScript::Resign => eval(script!("resign.lua"), group, id),
+        LeaseScript::Resign { ref successor } => {
+            eval(script!("resign.lua"), group, successor.as_ref().map_or("", InstanceId::as_str))
+        }
         LeaseScript::Job(ref job) => job_command(group, id, job),
         LeaseScript::FollowUp(ref follow_up) => follow_up_command(operation, follow_up),
     }
@@ -208,7 +209,7 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
         LeaseScript::RaiseFloor { .. } => {
             (word == "recorded" && rest.is_empty()).then(|| Answer::Recorded.into())
         }
-        LeaseScript::Look | LeaseScript::Resign => None,
+        LeaseScript::Look | LeaseScript::Resign { .. } => None,
         LeaseScript::Job(ref job) => parse_job_reply(operation, job, word, rest).map(ScriptReply::from),
         LeaseScript::FollowUp(ref follow_up) => {
             parse_follow_up_reply(follow_up, word, rest).map(ScriptReply::from)

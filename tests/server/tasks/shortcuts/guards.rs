@@ -86,7 +86,10 @@ const SWAP: &[Guard] = &[
     ("moves_check = swap.is_in_stream and", "moves_check ="),
     // What it writes.
     ("if added == id then return id end", "if true then return id end"),
-    ("not has_holder(lane) then\nredis.call('ZADD', queue.checks", "true then\nredis.call('ZADD', queue.checks"),
+    (
+        "not has_holder(lane) then\nredis.call('ZADD', queue.checks",
+        "true then\nredis.call('ZADD', queue.checks",
+    ),
     ("if may_be_indexed then", "if true then"),
     ("may_be_indexed then redis.pcall", "may_be_indexed then redis.call"),
     ("lane.place = lane.place or swap.entry", "lane.place = swap.entry"),
