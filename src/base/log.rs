@@ -8,6 +8,9 @@
 //! the *reasons*: warnings, errors, and whatever [`mark_as_reason`] adds. Messages after the last reason
 //! delay no callback.
 
+#[cfg(test)]
+mod recorded;
+
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -16,6 +19,8 @@ use std::time::Duration;
 
 use ::log::{Level, LevelFilter};
 
+#[cfg(test)]
+pub(crate) use self::recorded::logged_by;
 use super::abridge::{MAX_MESSAGE_CHARS, abridged};
 use super::clock::Instant;
 use super::deferred::{DeferredCalls, defer_on_this_thread, must_defer};

@@ -610,8 +610,12 @@ mod loom_models;
 
 #[cfg(test)]
 mod tests {
+    use std::pin::Pin;
+    use std::sync::atomic::{AtomicBool, Ordering};
+    use std::task::{Context, Wake, Waker};
+
     use super::*;
-    use crate::election::model::{Counters, Role};
+    use crate::election::model::{Counters, Leader, Role};
 
     const HOUR: Duration = Duration::from_secs(3600);
 
@@ -721,5 +725,65 @@ mod tests {
             let stopped = waiter.join().expect("no panic").expect_err("stopped");
             assert_eq!(stopped.kind(), ErrorKind::Stopped);
         });
+    }
+
+    #[test]
+    fn the_status_names_no_leader_once_this_instances_term_has_expired() {
+        let shared = shared();
+        shared.begin_term(7, Instant::now(), Instant::now()).expect("it has not ended");
+        for (token, is_named) in [(7, false), (8, true)] {
+            let leader = Leader { id: "somebody".into(), token: Some(token), metadata: None };
+            shared.update_status(|status| status.leader = Some(leader));
+            assert_eq!(shared.status().leader.is_some(), is_named);
+        }
+    }
+
+    #[test]
+    fn the_status_shows_no_outage_during_an_overrun_since_nothing_is_sent() {
+        let shared = shared();
+        let now = Instant::now();
+        shared.update_status(|status| status.failing_since = Some(now));
+        assert_eq!(shared.status().failing_since, Some(now));
+        shared.update_status(|status| status.overrun = Some((7, now)));
+        assert_eq!(shared.status().failing_since, None);
+    }
+
+    #[test]
+    fn a_failed_clean_up_fails_the_health_check_until_it_is_cleared_and_no_guard_is_left() {
+        for has_guard in [false, true] {
+            let shared = shared();
+            if has_guard {
+                shared.add_guard();
+            }
+            shared.set_clean_up_failed(7, Instant::now());
+            let error = shared.check_health().expect_err("the job may still run");
+            assert!(error.to_string().contains("on_demote has panicked"), "{error}");
+
+            shared.clear_failed_clean_up();
+            assert_eq!(shared.check_health().is_err(), has_guard);
+        }
+    }
+
+    #[test]
+    fn a_term_for_a_test_ends_with_its_step_down_and_keeps_its_lease_for_a_guard() {
+        struct Woken(AtomicBool);
+        impl Wake for Woken {
+            fn wake(self: Arc<Self>) {
+                self.0.store(true, Ordering::Relaxed);
+            }
+        }
+
+        let leadership = Leadership::for_test(7);
+        let guard = leadership.hold_release().expect("it leads");
+        let woken = Arc::new(Woken(AtomicBool::new(false)));
+        let waker = Waker::from(Arc::clone(&woken));
+        let mut ended = leadership.ended();
+        assert!(Pin::new(&mut ended).poll(&mut Context::from_waker(&waker)).is_pending());
+
+        leadership.step_down();
+        assert!(woken.0.load(Ordering::Relaxed));
+        assert_ne!(leadership.lease_remaining(), Duration::ZERO);
+        drop(guard);
+        assert_eq!(leadership.lease_remaining(), Duration::ZERO);
     }
 }

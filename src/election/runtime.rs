@@ -29,6 +29,8 @@
 mod callbacks;
 mod commands;
 mod driver;
+#[cfg(test)]
+mod fixture;
 mod handle;
 mod settings;
 mod stop;

@@ -135,6 +135,7 @@ impl ListedJob {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::election::MemoryStore;
 
     fn job<Function: 'static>(schedule: &str) -> ListedJob {
         let signature = JobSignature { schedule: schedule.to_owned(), function: TypeId::of::<Function>() };
@@ -152,5 +153,16 @@ mod tests {
         assert_eq!(differs(job::<Billing>("every 1d")), [false, false, false]);
         assert_eq!(differs(job::<Billing>("every 1h")), [true, true, true]);
         assert_eq!(differs(job::<Report>("every 1d")), [false, false, true]);
+    }
+
+    #[test]
+    fn a_group_is_forgotten_with_its_last_job() {
+        let store = MemoryStore::new();
+        let address = GroupAddress::new(&store, &Group::new("forgotten").expect("a valid name"));
+        let [first, second] = [(); 2].map(|()| JobListing::new(address.clone(), None));
+        drop(first);
+        assert!(locked(&JOBS).contains_key(&address));
+        drop(second);
+        assert!(!locked(&JOBS).contains_key(&address));
     }
 }

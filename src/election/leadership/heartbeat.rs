@@ -323,3 +323,47 @@ impl HeartbeatLog {
         is_due
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LONG_AGO: Instant = Instant::from_millis(0);
+    const MINUTE: Duration = Duration::from_secs(60);
+
+    #[test]
+    fn a_job_that_is_spawned_late_is_silent_only_from_its_start() {
+        let mut heartbeat = Heartbeat::unwatched(LONG_AGO);
+        let spawned_at = Instant::now();
+        heartbeat.job_began();
+        assert!(heartbeat.silence_of_unwatched_jobs() <= spawned_at.elapsed());
+    }
+
+    #[test]
+    fn the_watch_ends_with_the_last_job_and_begins_again_with_the_next() {
+        let mut heartbeat = Heartbeat::watched(LONG_AGO);
+        heartbeat.job_began();
+        heartbeat.job_returned();
+        assert_eq!(heartbeat.alive_at(), None);
+
+        let spawned_at = Instant::now();
+        heartbeat.job_began();
+        assert!(heartbeat.alive_at() >= Some(spawned_at));
+    }
+
+    #[test]
+    fn an_on_promote_that_hangs_is_watched_after_its_limit() {
+        let mut heartbeat = Heartbeat::watched(LONG_AGO);
+        heartbeat.await_start();
+        let called_at = Instant::now();
+        heartbeat.begin_start(MINUTE);
+        let silent_from = heartbeat.alive_at().expect("it is watched");
+        assert!((called_at + MINUTE..=Instant::now() + MINUTE).contains(&silent_from));
+    }
+
+    #[test]
+    fn the_warning_about_an_unwatched_job_is_not_repeated_at_once() {
+        let log = HeartbeatLog::new();
+        assert_eq!([(); 2].map(|()| log.claim(HeartbeatWarning::UnwatchedJob(MINUTE))), [true, false]);
+    }
+}

@@ -21,6 +21,8 @@ pub(super) mod reports;
 pub(super) mod rules;
 mod standby;
 mod stuck;
+#[cfg(test)]
+mod tests;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

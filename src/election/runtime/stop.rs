@@ -435,3 +435,26 @@ impl Runtime {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use crossbeam_channel::bounded;
+
+    use super::*;
+    use crate::election::MemoryStore;
+    use crate::election::runtime::Settings;
+
+    #[test]
+    fn the_drop_after_a_stop_that_has_timed_out_does_not_wait_as_long_again() {
+        let mut settings = Settings::new(Ok(Box::new(MemoryStore::new())), "group".into());
+        settings.options.ttl = Duration::from_millis(200);
+        let mut stopper = Runtime::start(settings).expect("valid options").stopper;
+        let (unblock, blocked) = bounded::<()>(0);
+        stopper.spawn(ThreadRole::Callback, "stuck", move || _ = blocked.recv()).expect("a thread");
+
+        assert_eq!(stopper.stop().expect_err("a thread is stuck").kind(), ErrorKind::Overrun);
+        let next_deadline = stopper.request_stop();
+        drop(unblock);
+        assert_eq!(next_deadline.time_left(), Duration::ZERO);
+    }
+}

@@ -106,6 +106,7 @@ fn slow_callbacks_that_may_only_notify_are_logged_and_do_not_reach_on_error() {
             4,
             "once for each program and handle"
         );
+        assert_eq!(logged.with("may have run twice"), [""; 0]);
     });
 }
 

@@ -435,3 +435,19 @@ impl Callback {
         }
     }
 }
+
+#[cfg(test)]
+impl CallQueue {
+    /// Makes the running call and the queued ones this much older.
+    pub(super) fn backdate(&self, time: Duration) {
+        let PendingCalls { calls, running, .. } = &mut *locked(&self.pending);
+        for call in calls.values_mut() {
+            if let Call::Promote(term, _) | Call::Demote(term, ..) = call {
+                term.queued_at = term.queued_at.saturating_sub(time);
+            }
+        }
+        if let Some(running) = running {
+            running.backdate(time);
+        }
+    }
+}

@@ -252,3 +252,12 @@ impl RunningCall {
         holds_up_shards && self.since.elapsed() > allowed
     }
 }
+
+#[cfg(test)]
+impl RunningCall {
+    pub(super) fn backdate(&mut self, time: Duration) {
+        for at in [&mut self.term.queued_at, &mut self.since, &mut self.remind_at] {
+            *at = at.saturating_sub(time);
+        }
+    }
+}

@@ -6,6 +6,8 @@
 
 mod effects;
 mod inputs;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -252,7 +252,33 @@ impl Drop for ListenerLoop {
 
 #[cfg(test)]
 mod tests {
+    use servers::CAP;
+
     use super::*;
+    use crate::election::runtime::driver::messages;
+
+    struct PanickingListener;
+
+    impl Listener for PanickingListener {
+        fn next(&mut self, _: &Group, _: &Deadline) -> Result<ListenerEvent, CallError> {
+            panic!("as planned")
+        }
+
+        fn reset(&mut self) {}
+
+        fn waker(&self) -> Waker {
+            Waker::new().expect("a waker")
+        }
+    }
+
+    #[test]
+    fn the_driver_learns_that_a_panic_has_ended_the_notifications() {
+        let (sender, messages) = messages::channel(1);
+        let started = ListenerThread::start(ElectorId::new(), Box::new(PanickingListener), sender);
+        let (listener, _thread) = started.expect("a thread");
+        listener.listen(&Group::new("group").expect("a valid name"), CAP);
+        assert!(matches!(messages.recv_timeout(CAP), Ok(DriverMessage::Listener(Err(_)))));
+    }
 
     #[test]
     fn a_command_that_the_thread_has_already_taken_does_not_interrupt_it() {

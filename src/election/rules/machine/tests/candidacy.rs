@@ -38,3 +38,8 @@ fn a_pause_that_ends_during_a_look_is_followed_by_an_attempt() {
     scene.answer(110, Ok(Answer::Released), &["done"]).wakes(135, &["look"]);
     scene.answer(210, Ok(Answer::Vacant), &["acquire attempt 2 floor 7 by 710"]);
 }
+
+#[test]
+fn a_candidate_that_is_made_one_again_makes_no_extra_attempt() {
+    following(TIMING).at(20, Input::SetCandidate(true), &[]);
+}

@@ -69,6 +69,14 @@ fn a_win_that_a_fence_has_overtaken_begins_no_term() {
 }
 
 #[test]
+fn a_win_above_the_floor_begins_a_term_although_the_raise_has_failed() {
+    let mut scene = following(TIMING);
+    scene.at(20, fence(50), &["raise to 50 by 520"]).answer(30, unknown(), &["failed resign: oh"]);
+    scene.at(100, Input::ReleaseNotified { token: 5 }, &["acquire attempt 2 floor 50 by 600"]);
+    scene.answer(110, won(51), &["promoted 51 until 1050", "leader me 51"]);
+}
+
+#[test]
 fn the_winner_on_an_old_primary_has_the_leader_resign_and_hears_its_release() {
     let mut scene = leading(TIMING);
     scene.wakes(500, &["renew 7 by 950"]);

@@ -61,13 +61,14 @@ fn the_pause_after_failed_work_starts_after_the_clean_up() {
 }
 
 #[test]
-fn a_clean_up_that_has_failed_is_followed_by_the_release_and_a_pause() {
+fn a_clean_up_that_has_failed_is_followed_by_the_release_a_pause_and_a_lower_rank() {
     let mut scene = guarded();
     scene.at(100, step_down(0), &["demoted 7 stepped_down", "leader none", "renew 7 by 266"]);
     scene.answer(110, renewed(), &[]).wakes(400, &["overrun 7 since 100"]).job.is_guarded = false;
     scene.at(400, Input::CleanUpFailed, &["release 7 by 900"]).answer(410, Ok(Answer::Released), &["done"]);
     let activities = [1599, 1600].map(|at| scene.machine.activity(Instant::from_millis(at)));
     assert_eq!(activities, [ElectionActivity::Paused, ElectionActivity::Contending]);
+    assert!(scene.machine.ranking.rank(Instant::from_millis(1600)).has_failed());
 }
 
 #[test]

@@ -36,6 +36,17 @@ fn a_shard_that_steps_down_without_a_pause_contends_without_jitter() {
     scene.answer(110, Ok(Answer::Released), &["done", "acquire attempt 2 floor 7 by 610"]);
 }
 
+/// The balancer knows that from the membership record.
+#[test]
+fn a_shard_does_not_look_who_leads_during_a_pause() {
+    let mut scene = Scene::of(SHARD, TIMING, 0.0);
+    scene.at(0, Input::SetCandidate(true), &["acquire attempt 1 floor 0 by 500"]);
+    scene.answer(10, won(7), &["promoted 7 until 950", "leader me 7"]);
+    scene.at(100, step_down(2000), &["demoted 7 stepped_down", "leader none", "release 7 by 600"]);
+    scene.answer(110, Ok(Answer::Released), &["done"]).at(1000, Input::Tick, &[]);
+    scene.wakes(2100, &["acquire attempt 2 floor 7 by 2600"]);
+}
+
 /// The balancer forgets a removed shard that is not active. If it were added again, its old election could release the
 /// lease of the new one.
 #[test]

@@ -80,3 +80,13 @@ fn a_pause_ends_when_the_store_is_back_a_user_asks_or_a_batch_is_full() {
         assert_eq!(batch(&mut queue, 20_000)[0], (1, RELEASE));
     }
 }
+
+#[test]
+fn renewals_go_first_if_one_batch_cannot_hold_all_operations() {
+    let renewal = LeaseScript::Renew { token: 1, data_set: None };
+    let mut queue = SendQueue::default();
+    queue.waiting.extend((0..LARGEST_BATCH).map(|_| queued(1, RELEASE, 100)));
+    queue.waiting.push(queued(2, renewal.clone(), 100));
+    assert_eq!(batch(&mut queue, 0)[0], (2, renewal));
+    assert_eq!(batch(&mut queue, 0), [(1, RELEASE)]);
+}
