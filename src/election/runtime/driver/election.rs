@@ -273,9 +273,6 @@ impl Election {
     /// A service cannot be stopped while it is starting. So if its shard is rebalanced in that time, `starting_until`
     /// postpones the grace period.
     fn begin_grace_period_if_started(&mut self) {
-        if self.starting_until.is_none() {
-            return;
-        }
         let is_still_starting = self.is_work_running && !self.shared.has_service_started();
         if !is_still_starting {
             self.starting_until = None;

@@ -83,9 +83,8 @@ fn execute_batches(
     let _panic_reporter = PanicReporter { driver };
     for (operations, deadline) in batches {
         let results = session.execute(&operations, &deadline);
-        if driver.send(DriverMessage::Answers(results)).is_err() {
-            return;
-        }
+        // If the driver has ended, so have the batches.
+        driver.send(DriverMessage::Answers(results)).ok();
     }
 }
 
