@@ -19,9 +19,6 @@ use crate::redis::{CallError, Deadline, Waker};
 /// a head start.
 const LATE_NOTIFICATION: Duration = Duration::from_millis(100);
 
-/// A connection that breaks sooner has not ended an outage.
-const LASTING_CONNECTION: Duration = Duration::from_secs(1);
-
 /// What the driver tells the thread.
 enum ListenerCommand {
     /// Always the first command.
@@ -157,7 +154,6 @@ impl ListenerLoop {
             return Err(DriverEnded);
         };
         let mut backoff = Reconnects::at_start(Instant::now());
-        let mut listening_since = None;
 
         loop {
             let deadline = self.begin_wait()?;
@@ -166,18 +162,12 @@ impl ListenerLoop {
                 // A command has interrupted the wait. `begin_wait` will apply it.
                 Ok(ListenerEvent::Nothing) => {}
                 Ok(event) => {
-                    if matches!(event, ListenerEvent::Listening) {
-                        listening_since.get_or_insert_with(Instant::now);
-                    }
+                    backoff.connection_works(Instant::now());
                     self.driver.send(DriverMessage::Listener(Ok(event)))?;
                 }
                 Err(error) => {
                     log::debug!("release notifications: {error}");
-                    // The backoff starts over only after a connection that has lasted. Otherwise a server that accepts
-                    // connections and drops them at once would be retried at full speed for ever.
-                    if listening_since.take().is_some_and(|since| since.elapsed() >= LASTING_CONNECTION) {
-                        backoff = Reconnects::after_loss(Instant::now());
-                    }
+                    backoff.connection_failed(Instant::now());
                     let pause = self.pause_after(&error, backoff, retry_after);
                     self.driver.send(DriverMessage::Listener(Err(error)))?;
                     self.sleep(pause)?;
