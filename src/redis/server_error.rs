@@ -313,6 +313,14 @@ mod tests {
     }
 
     #[test]
+    fn a_missing_password_is_explained() {
+        for (text, _) in TEXTS {
+            let shown = classify(&error(text), RIGHTS).1;
+            assert_eq!(shown.contains("redis://:PASSWORD@HOST"), text.starts_with("NOAUTH"), "{shown}");
+        }
+    }
+
+    #[test]
     fn a_name_leads_to_no_advice() {
         for text in [
             "NOPERM User keycloak has no permissions to run the 'eval' command",

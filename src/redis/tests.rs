@@ -778,6 +778,37 @@ fn a_name_that_stops_resolving_keeps_its_last_good_addresses() {
     assert_eq!(connection.lookups().running(), 1);
 }
 
+/// Otherwise the connections of one runner would use two servers until their next routine check.
+#[test]
+#[cfg(feature = "runner")]
+fn a_connection_checks_its_host_name_as_soon_as_another_one_has_connected() {
+    let (old, new) = (serve_looks(), serve_looks());
+    let address = Arc::new(std::sync::Mutex::new(old.address));
+    let resolved = Arc::clone(&address);
+    let resolver = Resolver::new(move |_, _| Ok(vec![*resolved.lock().expect("no panic")]));
+    let endpoint = Endpoint::parse("redis://leases.test").expect("a good URL").with_resolver(resolver);
+    let changes = ServerChanges::new(&endpoint);
+    let [mut kept, mut other] = [(); 2].map(|()| {
+        let mut connection = connection_to(&endpoint);
+        connection.guard.changes = Some(Arc::clone(&changes));
+        connection
+    });
+    let send = |connection: &mut Connection, name: &str| {
+        let deadline = Deadline::new(Instant::now() + LONG, &connection.waker());
+        connection.call(&Request::one(KEY, &cmd(name)), &deadline).remove(0).expect("an answer");
+    };
+    send(&mut kept, "BEFORE");
+
+    *address.lock().expect("no panic") = new.address;
+    // On a busy machine the first check's look-up can be late. The second check then has the last result.
+    for name in ["MEANWHILE", "AFTER"] {
+        other.disconnect();
+        send(&mut other, "OTHER");
+        send(&mut kept, name);
+    }
+    assert_eq!(new.asked().last().map(String::as_str), Some("AFTER"), "{:?}", old.asked());
+}
+
 #[test]
 fn a_look_up_that_fails_or_panics_is_an_error_that_names_it() {
     for (answer, what) in [

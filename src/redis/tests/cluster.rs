@@ -233,6 +233,28 @@ fn what_may_have_been_done_is_not_sent_again_and_its_node_is_asked_for_no_more()
 }
 
 #[test]
+fn one_node_is_asked_for_unknown_slots_until_it_fails() {
+    let get = |connection: &mut Connection, key: &str| {
+        let deadline = Deadline::new(Instant::now() + LONG, &connection.waker());
+        connection.call(&Request::one(key, cmd("GET").arg(key)), &deadline).remove(0)
+    };
+    let first = node(["+a\r\n", "+b\r\n", "no reply\r\n"].map(str::to_owned));
+    let second = node([]);
+    let mut connection = connection_to(&cluster(&[first.address, second.address]));
+    // Each of these keys has its own slot.
+    get(&mut connection, "a").expect("the first node answers");
+    get(&mut connection, "b").expect("the first node answers");
+    get(&mut connection, "c").expect_err("the first node fails");
+    assert_eq!(first.asked(), ["HELLO", "GET", "GET", "GET"]);
+
+    // It returns to the first node only for a slot that is known to be there.
+    get(&mut connection, "a").expect("the first node has recovered");
+    assert!(second.asked().is_empty());
+    get(&mut connection, "d").expect("the second node answers");
+    assert_eq!(second.asked(), ["HELLO", "GET"]);
+}
+
+#[test]
 fn seeds_that_are_dead_or_silent_cost_their_share() {
     let (_silent, silent_url) = listen();
     let silent: SocketAddr = silent_url["redis://".len()..].parse().expect("an address");

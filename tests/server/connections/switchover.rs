@@ -347,24 +347,30 @@ fn on_a_cluster_a_leader_verifies_its_lease_when_the_node_that_has_it_drops_its_
 fn a_name_that_leads_to_no_primary_or_whose_look_up_hangs_fails_neither_renewals_nor_the_stop() {
     /// How long a connection is used before its name is looked up again.
     const NAME_CHECK: Duration = Duration::from_secs(5);
-    side_by_side([false, true], |hangs| {
-        let (primary, replica) = (Server::start(), Server::with(&["--replicaof", "127.0.0.1", "1"]));
-        let addresses = Arc::new(Mutex::new(vec![primary.address()]));
-        // The second renewal comes just after the check is due.
-        let elector = Elector::builder(store_by_name(&addresses), "job").ttl(NAME_CHECK + 500 * MS);
-        let elector = elector.start().expect("good options");
-        let term = leads(&elector);
-        expect_listeners(&mut primary.admin(), elector.key(), 1);
-        // The connection was made before this answer.
-        let renewed_at = || elector.status().renewed_at.expect("it has led");
-        let connected_at = renewed_at() + renewed_at().elapsed();
-        let mut locked = addresses.lock().expect("no panic");
-        *locked = vec![replica.address()];
-        let _hanging = hangs.then_some(locked);
-        wait_until(|| renewed_at() >= connected_at + NAME_CHECK);
-        assert!(hangs || replica.admin().calls("hello") > 0, "the name was not checked");
-        assert!(term.is_valid());
-        elector.stop().expect("a clean stop");
+    in_own_process(|| {
+        let warnings = warnings();
+        side_by_side([false, true], |hangs| {
+            let (primary, replica) = (Server::start(), Server::with(&["--replicaof", "127.0.0.1", "1"]));
+            let addresses = Arc::new(Mutex::new(vec![primary.address()]));
+            // The second renewal comes just after the check is due.
+            let elector = Elector::builder(store_by_name(&addresses), "job").ttl(NAME_CHECK + 500 * MS);
+            let elector = elector.start().expect("good options");
+            let term = leads(&elector);
+            expect_listeners(&mut primary.admin(), elector.key(), 1);
+            // The connection was made before this answer.
+            let renewed_at = || elector.status().renewed_at.expect("it has led");
+            let connected_at = renewed_at() + renewed_at().elapsed();
+            let mut locked = addresses.lock().expect("no panic");
+            *locked = vec![replica.address()];
+            let _hanging = hangs.then_some(locked);
+            wait_until(|| renewed_at() >= connected_at + NAME_CHECK);
+            assert!(hangs || replica.admin().calls("hello") > 0, "the name was not checked");
+            let warning =
+                format!("primary.test no longer points to {}, which stays in use", primary.address());
+            wait_until(|| warnings.with(&warning).is_empty() == hangs);
+            assert!(term.is_valid());
+            elector.stop().expect("a clean stop");
+        });
     });
 }
 
