@@ -307,16 +307,8 @@ fn warn_of_failed_publish(group: &str, error: &str) {
 /// because they come from the term key.
 fn parse_lease(operation: &LeaseOperation, holder: &Value, left: &Value) -> Option<HeldLease> {
     let Value::BulkString(holder) = holder else { return None };
-    let own_id = operation.id.as_str().as_bytes();
-    // Any program can write the key, so a long value is shortened. This instance's id must stay complete, or the
-    // instance would not recognize a lease that it holds or has parked.
-    let holder = if holder == own_id {
-        operation.id.clone()
-    } else if holder.strip_prefix(PARKED_PREFIX.as_bytes()) == Some(own_id) {
-        InstanceId::from(&*format!("{PARKED_PREFIX}{}", operation.id))
-    } else {
-        InstanceId::from(&*shortened(&holder_text(operation.group.lease(), holder)))
-    };
+    // Any program can write the key, so a long value is shortened. No instance's id is that long.
+    let holder = InstanceId::from(&*shortened(&holder_text(operation.group.lease(), holder)));
     Some(HeldLease { holder, token: None, remaining: parse_remaining(left)?, strict: None })
 }
 

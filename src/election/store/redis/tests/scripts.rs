@@ -282,20 +282,18 @@ fn a_reply_of_another_type_is_invalid() {
 }
 
 #[test]
-fn a_long_holder_is_shortened_but_the_own_id_stays_complete() {
-    let long = "x".repeat(30_000);
-    let id = InstanceId::from(&*long);
-    for (holder, is_own) in [(long.clone(), true), (format!("{long}y"), false), ("x".into(), false)] {
-        let operation = LeaseOperation { id: id.clone(), ..operation(Action::Look) };
-        let words = [Value::BulkString(b"held".to_vec()), Value::BulkString(holder.into())];
-        let rest = [Value::Int(5), Value::BulkString(Vec::new())];
-        let reply = Value::Array(words.into_iter().chain(rest).collect());
-        let Some(ScriptReply { answer: Answer::Held(lease), .. }) = parse_reply(&operation, &reply) else {
-            panic!("it is held")
-        };
-        assert_eq!(lease.holder == id, is_own);
-        assert!(is_own || lease.holder.as_str().len() < 2_000);
+fn a_long_holder_is_shortened_but_the_longest_id_stays_complete() {
+    let read_holder = |holder: &str| {
+        let reply = format!("*4\r\n$4\r\nheld\r\n${}\r\n{holder}\r\n:5\r\n$0\r\n\r\n", holder.len());
+        let Some(Answer::Held(lease)) = read(Action::Look, &reply) else { panic!("it is held") };
+        lease.holder
+    };
+    let id_with_name_of = |bytes| Identity { name: Some("x".repeat(bytes)), metadata: None }.new_id().ok();
+    let longest = (1..).map_while(id_with_name_of).last().expect("a short name is valid");
+    for holder in [longest.to_string(), format!("{PARKED_PREFIX}{longest}")] {
+        assert_eq!(read_holder(&holder).as_str(), holder);
     }
+    assert!(read_holder(&"x".repeat(30_000)).as_str().len() < 2_000);
 }
 
 #[test]
