@@ -11,8 +11,8 @@ use super::server::{Ask, GoAsk, Server as Model};
 use super::{number, seed};
 use crate::base::Instant;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, Group, HIGHEST_FLOOR, InstanceId, JobAnswer, JobScript,
-    LeaseOperation, LeaseScript, Rank, Strictness,
+    Action, Answer, CountedReplicas, DataSetId, FollowUpScript, Group, HIGHEST_FLOOR, InstanceId, JobAnswer,
+    JobScript, LeaseOperation, LeaseScript, Rank, Strictness,
 };
 use crate::election::rules::succession::SHORT_TERM;
 use crate::election::store::sealed::Open;
@@ -586,6 +586,51 @@ fn a_lease_that_is_parked_after_a_withdrawn_win_reads_as_parked() {
 
     let answer = pair.act(manner(TTL, 0), Action::Look);
     assert!(matches!(&answer, Ok(Answer::Held(lease)) if lease.holder.as_str() == "hold/a"), "{answer:?}");
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn an_unconfirmed_parked_lease_is_parked_again_for_the_rest_of_its_time() {
+    let server = Server::start();
+    let mut admin = server.admin();
+    let mut pair = Pair::new(&server, &mut admin, "unconfirmed");
+    let strict = Some(Strictness { replicas: 1, longest: TTL });
+    let manner = Manner { id: &"a".into(), ttl: SHORT, ending: "stopped", strict };
+    for attempt in [1, 2] {
+        let acquire =
+            Action::Acquire { attempt, floor: 0, wait: WAIT, rank: Rank::DEFAULT, after_outage: false };
+        pair.act(manner, acquire).expect_err("no replica acknowledges the parked lease");
+        pair.advance(TTL / 4);
+    }
+    let answer = pair.send("b", Action::Look);
+    assert!(matches!(&answer, Answer::Held(lease) if near(lease.remaining, Some(TTL / 2))), "{answer:?}");
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_late_follow_up_changes_nothing() {
+    let server = Server::start();
+    let mut admin = server.admin();
+    let mut pair = Pair::new(&server, &mut admin, "late");
+    let token = pair.acquire("leader", 0).expect("a win");
+    let since = pair.model.time(pair.now);
+    let missing = since.as_millis().to_string();
+    pair.admin.command(&["HSET", pair.group.term(), "counted", "3", "missing", &missing]);
+    let term = pair.model.keys.term.as_mut().expect("a term has begun");
+    term.counted = Some(CountedReplicas { replicas: 3, missing_since: Some(since) });
+    let before = pair.model.keys.clone();
+
+    let strict = Some(Strictness { replicas: 0, longest: TTL });
+    for (id, follow_up) in [
+        ("leader", FollowUpScript::Withdraw { token: token - 1 }),
+        ("former leader", FollowUpScript::Withdraw { token }),
+        ("leader", FollowUpScript::ForgetReplica { missing_since: since - TTL }),
+    ] {
+        let manner = Manner { id: &id.into(), ttl: TTL, ending: "stopped", strict };
+        pair.act(manner, LeaseScript::FollowUp(follow_up)).expect("an answer");
+        pair.check_keys();
+        assert_eq!(pair.model.keys, before);
+    }
 }
 
 impl Pair<'_> {

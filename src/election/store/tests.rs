@@ -192,6 +192,7 @@ fn contract(store: &TestStore<'_>) {
     a_batch_can_have_operations_on_several_groups(store);
     a_listener_reports_first_that_it_listens_and_then_each_release(store);
     a_listener_ignores_other_groups_and_other_operations(store);
+    a_release_names_only_the_best_standby(store);
     another_thread_can_end_the_wait_for_a_release(store);
     a_listener_connects_again_after_a_reset(store);
 }
@@ -422,6 +423,29 @@ fn a_listener_ignores_other_groups_and_other_operations(store: &TestStore<'_>) {
     expect_event(&mut *listener, &group, ListenerEvent::Released(token));
 }
 
+fn a_release_names_only_the_best_standby(store: &TestStore<'_>) {
+    let group = group();
+    let mut leader = store.instance(&group, "leader");
+    let token = leader.win();
+    let [(mut best, of_best), (mut other, of_other)] = [("best", 2), ("other", 1)].map(|(id, priority)| {
+        let mut standby = store.instance(&group, id);
+        let rank = Rank::new(0, priority);
+        expect_held(standby.act(Action::Acquire {
+            attempt: 1,
+            floor: 0,
+            wait: TTL,
+            rank,
+            after_outage: false,
+        }));
+        let (mut listener, group) = ((store.listen)(), group.clone().with_candidate(&standby.id));
+        expect_event(&mut *listener, &group, ListenerEvent::Listening);
+        (listener, group)
+    });
+    expect_answer(leader.release(token), Answer::Released);
+    expect_event(&mut *best, &of_best, ListenerEvent::Named(token));
+    expect_event(&mut *other, &of_other, ListenerEvent::Released(token));
+}
+
 fn another_thread_can_end_the_wait_for_a_release(store: &TestStore<'_>) {
     let mut a = store.instance(&group(), "a");
     let group = a.group.clone();
@@ -468,6 +492,21 @@ fn the_memory_store_keeps_the_contract() {
         listen: &|| listen(&store),
         elapse: &|time| store.advance(time),
     });
+}
+
+#[test]
+fn a_listener_of_the_memory_store_that_falls_behind_misses_the_oldest_releases() {
+    /// As in `ReleaseQueue`.
+    const MOST_RELEASES: usize = 64;
+    let (store, group) = (MemoryStore::new(), group());
+    let store = TestStore { open: &|| open(&store), listen: &|| listen(&store), elapse: &|_| {} };
+    let (mut a, mut listener) = (store.instance(&group, "a"), (store.listen)());
+    expect_event(&mut *listener, &group, ListenerEvent::Listening);
+    a.win_and_release();
+    let newest: Vec<_> = (0..MOST_RELEASES).map(|_| a.win_and_release()).collect();
+    for release in newest {
+        expect_event(&mut *listener, &group, release);
+    }
 }
 
 #[test]

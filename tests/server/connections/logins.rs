@@ -239,12 +239,22 @@ fn a_missing_right_for_wakes_is_named_and_costs_no_more_than_time() {
         assert!(chain.contains(names), "{chain}");
         elector.stop().expect("released");
     }
-    // Only a warning reports this, because the release itself has succeeded.
-    set_user(&server, "mute", &without("+publish"));
-    let elector = builder(&url(&server, "mute"), &unique_group("mute")).start().expect("good options");
-    leads(&elector);
-    elector.stop().expect("released");
-    assert_eq!(server.command(&["EXISTS", elector.key()]).int(), 0);
+}
+
+/// Only a warning reports this, because the release itself has succeeded.
+#[test]
+fn a_release_without_the_right_to_publish_is_logged_once_for_each_group() {
+    in_own_process(|| {
+        let (log, server) = (warnings(), Server::start());
+        set_user(&server, "mute", &without("+publish"));
+        for (group, warnings_so_far) in [("first", 1), ("first", 1), ("second", 2)] {
+            let elector = builder(&url(&server, "mute"), group).start().expect("good options");
+            leads(&elector);
+            elector.stop().expect("released");
+            assert_eq!(server.command(&["EXISTS", elector.key()]).int(), 0);
+            assert_eq!(log.with("PUBLISH failed").len(), warnings_so_far, "{group}");
+        }
+    });
 }
 
 /// Two never lead at once, and the lease goes to the one that has the rights.

@@ -100,6 +100,25 @@ fn an_answer_about_another_key_holds_requests_back_for_twenty_seconds() {
 
 #[test]
 #[ignore = "needs a server"]
+fn a_standby_volunteers_only_if_it_can_reach_the_leaders_key() {
+    let mut pair = Pair::start();
+    pair.server.command(&["ACL", "SETUSER", "standby", "on", ">pass", "~*taskrunner:*", "~allowed", "+@all"]);
+    let url = pair.server.url().replace("redis://", "redis://standby:pass@");
+    pair.standby = RedisStore::open(&url).expect("a good URL").open().expect("descriptors");
+
+    for (key, volunteers) in [("forbidden", 0), ("allowed", 1)] {
+        pair.finds_volunteer(100, key);
+        pair.let_standby_try();
+        assert_eq!(
+            pair.server.command(&["HEXISTS", example().term(), "volunteer"]).int(),
+            volunteers,
+            "{key}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "needs a server"]
 fn a_standby_ignores_an_old_or_damaged_request() {
     let mut pair = Pair::start();
     for request in ["1700000000000000 ", "9000000000000000 ", "no time"] {
