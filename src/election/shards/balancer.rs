@@ -14,6 +14,9 @@
 //!   another member. Here each shard that any member avoids counts as this instance's own.
 //! - Members hand shards over only to a *settled* instance: an established one that avoids no shard, or is starved.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::mem;
 use std::sync::Arc;

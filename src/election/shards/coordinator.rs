@@ -5,6 +5,9 @@
 //! In a *round*, the instance writes its entry to the membership record, reads the others, and decides which shards to
 //! contend for. That write is its *heartbeat*. The *driver* is the thread that runs all shards' elections.
 
+#[cfg(test)]
+mod tests;
+
 use std::mem;
 use std::sync::Arc;
 use std::time::Duration;

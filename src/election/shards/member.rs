@@ -115,3 +115,17 @@ fn decode_metadata(word: &str) -> Option<String> {
     let bytes = base32::decode(BASE32, word.strip_prefix(METADATA)?)?;
     String::from_utf8(bytes).ok()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_with_more_flags_than_names_is_unreadable() {
+        let entry = MemberEntry { id: "id".into(), digests: ["names".into(), "state".into()] };
+        let texts =
+            |names: &str| Texts::from([("names".into(), names.into()), ("state".into(), "9 1 h.".into())]);
+        assert!(Member::decode(&entry, &texts("a\nb\n")).is_some());
+        assert_eq!(Member::decode(&entry, &texts("a\n")), None);
+    }
+}

@@ -150,3 +150,51 @@ impl WorkProbation {
         self.is_reported
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::iter;
+
+    use super::*;
+    use crate::election::model::Options;
+
+    /// Updates the probation of an instance without terms, this many ttls after the start. `wait` is one ttl.
+    fn update(probation: &mut WorkProbation, ttls: u32, has_failed: bool) -> bool {
+        let ttl = Duration::from_secs(1);
+        let timing = Options { ttl, wait: ttl, ..Options::default() }.check().expect("good options");
+        probation.update(Instant::from_millis(0) + ttls * ttl, has_failed, iter::empty(), &timing)
+    }
+
+    /// When the second probation ends, in ttls. The two last for `wait` plus 2, and `wait` plus 4.
+    const END: u32 = 3 + 5;
+
+    fn reported_in_second_probation() -> WorkProbation {
+        let mut probation = WorkProbation::default();
+        for ttls in 0..END {
+            update(&mut probation, ttls, true);
+        }
+        assert!(probation.is_reported());
+        probation
+    }
+
+    #[test]
+    fn an_instance_counts_as_failing_until_two_ttls_after_its_probation() {
+        let mut probation = reported_in_second_probation();
+        update(&mut probation, END + 1, false);
+        assert!(probation.is_reported());
+        update(&mut probation, END + 2, false);
+        assert!(!probation.is_reported());
+    }
+
+    #[test]
+    fn a_failure_long_after_the_last_probation_gets_the_shortest_one_again() {
+        // Each row has the ttls without a probation, and the length of the next: `wait` plus 8, or plus 2.
+        for (pause, length) in [(RESET_AFTER_TTLS - 1, 9), (RESET_AFTER_TTLS, 3)] {
+            let mut probation = reported_in_second_probation();
+            let failed_at = END + pause;
+            update(&mut probation, failed_at, true);
+            assert!(update(&mut probation, failed_at + length - 1, false), "{pause}");
+            assert!(!update(&mut probation, failed_at + length, false), "{pause}");
+        }
+    }
+}
