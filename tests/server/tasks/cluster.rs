@@ -116,6 +116,20 @@ enum Noticed {
     AtItsDeadLetter,
 }
 
+/// Imitates a failover to a node whose stream is empty, and whose last delivery had this id.
+fn lose_stream(node: &Server, delivered: &str) {
+    let mut primary = node.admin();
+    for command in [
+        &["MULTI"][..],
+        &["DEL", STREAM],
+        &["XGROUP", "CREATE", STREAM, "g", delivered, "MKSTREAM"],
+        &["CLIENT", "KILL", "TYPE", "normal"],
+        &["EXEC"],
+    ] {
+        primary.command(command);
+    }
+}
+
 /// Lets the stream's node lose a running unique task, which then fails for good. Returns once its lock is free.
 ///
 /// On a busy queue, the new primary has delivered later tasks by the time the instance asks.
@@ -139,17 +153,7 @@ fn lose_a_unique_task(noticed: Noticed, is_busy: bool) {
     let is_locked = || node_of(&nodes, lock).command(&["EXISTS", lock]).int() == 1;
     gate.hold(|| {
         assert!(is_locked());
-        let delivered = if is_busy { "9999999999999-0" } else { "0-0" };
-        let mut primary = node_of(&nodes, STREAM).admin();
-        for command in [
-            &["MULTI"][..],
-            &["DEL", STREAM],
-            &["XGROUP", "CREATE", STREAM, "g", delivered, "MKSTREAM"],
-            &["CLIENT", "KILL", "TYPE", "normal"],
-            &["EXEC"],
-        ] {
-            primary.command(command);
-        }
+        lose_stream(node_of(&nodes, STREAM), if is_busy { "9999999999999-0" } else { "0-0" });
     });
     eventually(CAP, || if is_locked() { Err((noticed, is_busy)) } else { Ok(()) });
 }
@@ -160,6 +164,32 @@ fn a_unique_task_that_a_failover_has_lost_frees_its_lock_when_it_fails_for_good(
     for noticed in [Noticed::WhileItRuns, Noticed::AtItsDeadLetter] {
         side_by_side([false, true], |is_busy| lose_a_unique_task(noticed, is_busy));
     }
+}
+
+/// The new primary may still have the task among its retries.
+#[test]
+#[ignore = "slow"]
+fn a_unique_task_that_a_failover_has_lost_keeps_its_lock_if_it_has_attempts_left() {
+    let ((nodes, url), gate) = (three_nodes(), Gate::new());
+    let task = Task::<()>::new("one").unique(4 * CAP).retries(1);
+    let in_task = gate.clone();
+    let work = move |context: &Context, (): ()| -> Result<(), BoxedError> {
+        in_task.pass()?;
+        // The sleep ends when the instance learns that the task is lost.
+        context.sleep(CAP).ok();
+        Err("no luck".into())
+    };
+    let (report, errors) = unbounded();
+    let runner = TaskRunner::builder(&url, "g").call_limit(CAP).queue(queue().reclaim_delay(4 * CAP));
+    let runner = runner.task(&task, work).on_error(move |error| _ = report.send(error.to_string()));
+    let runner = runner.start().expect("it starts");
+    task.dispatch(runner.client(), &()).expect("it is dispatched");
+
+    gate.hold(|| lose_stream(node_of(&nodes, STREAM), "0-0"));
+    wait_until(|| errors.try_iter().any(|error| error.contains("the server has lost its delivery")));
+    runner.stop(CAP).expect("it stops");
+    let lock = "taskrunner:unique:one";
+    assert_eq!(node_of(&nodes, lock).command(&["EXISTS", lock]).int(), 1);
 }
 
 #[test]

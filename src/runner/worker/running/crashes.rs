@@ -243,3 +243,48 @@ fn save_crashes(
     }
     true
 }
+
+#[cfg(test)]
+mod tests {
+    use servers::{CAP, Server};
+
+    use super::*;
+    use crate::runner::settings::Queue;
+    use crate::runner::shared::fetched::EntryBatch;
+    use crate::runner::task_runner::TaskRunner;
+
+    #[test]
+    #[ignore = "needs a server"]
+    fn an_excuse_that_could_not_be_saved_is_saved_later() {
+        let server = Server::start();
+        server.command(&["XGROUP", "CREATE", "tests:queue", "group", "0", "MKSTREAM"]);
+        let entries = ["0-1", "0-2"].map(|id| {
+            server.command(&["XADD", "tests:queue", id, "payload", "x"]);
+            let fields = [("payload", "x")].into_iter().collect();
+            Entry { id: id.to_owned().into(), fields, deliveries: 1, has_waited: false }
+        });
+        server.command(&["XREADGROUP", "GROUP", "group", "consumer", "STREAMS", "tests:queue", ">"]);
+        let batch = EntryBatch::new(&"consumer".into(), entries.into(), CAP);
+
+        let queue = Queue::new("tests", "queue").reclaim_delay(4 * CAP);
+        let runner = TaskRunner::builder(server.url(), "group").queue(queue).call_limit(CAP);
+        let runner = runner.start().expect("it starts");
+        let instance = &runner.instance;
+        let queue = &instance.queues[0];
+
+        // The start of the second suspect excuses the first, while no record can be written.
+        let records = queue.store.keys.records();
+        server.command(&["SET", &records, "not a hash"]);
+        let record = CrashRecord { shared: 4, excused: 3 };
+        for index in 0..2 {
+            let fetched = FetchedEntry { batch: batch.clone(), index };
+            instance.suspects.try_start(Suspect::new(queue.index, &fetched, record), Duration::ZERO);
+        }
+        excuse_suspects(instance, queue);
+
+        server.command(&["DEL", &records]);
+        excuse_suspects(instance, queue);
+        let saved = read_crashes(instance, queue, batch.entry(0)).expect("the server answers");
+        assert_eq!(saved, record.with_next_crash_excused());
+    }
+}

@@ -124,3 +124,34 @@ fn waiting_queue<'a>(
     }
     Ok(None)
 }
+
+#[cfg(test)]
+mod tests {
+    use servers::{CAP, Server, wait_until};
+
+    use super::*;
+    use crate::election::Elector;
+    use crate::runner::task_runner::TaskRunner;
+
+    #[test]
+    #[ignore = "needs a server"]
+    fn a_leader_is_not_looked_up_again_after_a_warning() {
+        let server = Server::start();
+        let plain = Elector::builder(server.url(), "group").ttl(4 * CAP).start().expect("it starts");
+        wait_until(|| plain.is_leader());
+        let runner = TaskRunner::builder(server.url(), "group").call_limit(CAP).start().expect("it starts");
+        let instance = &runner.instance;
+        wait_until(|| instance.elector.status().leader.is_some_and(|leader| leader.token.is_some()));
+
+        let connection = &mut instance.store.connection(&instance.exiting, CAP);
+        let mut check = LeaderCheck::default();
+        for _ in 0..MISSES_TO_WARN {
+            check.run(instance, connection).expect("the server answers");
+        }
+
+        // From now on, every look-up fails.
+        server.command(&["SET", &instance.store.keys.instances, "not a hash"]);
+        LeaderCheck::default().run(instance, connection).expect_err("a first check looks the leader up");
+        check.run(instance, connection).expect("it sends nothing");
+    }
+}
