@@ -779,13 +779,9 @@ impl fmt::Debug for Elector {
 
 #[cfg(test)]
 mod tests {
-    use servers::CAP;
-
     use super::*;
     use crate::base::pretend_to_be_forked;
     use crate::election::MemoryStore;
-    use crate::election::model::Group;
-    use crate::election::runtime::{ElectionSetup, EventSenders, Participant};
 
     #[test]
     fn after_a_fork_every_call_that_would_wait_names_the_fork() {
@@ -810,24 +806,9 @@ mod tests {
     }
 
     #[test]
-    #[ignore = "slow"]
     fn the_health_check_fails_while_the_driver_hangs() {
         let elector = Elector::builder(MemoryStore::new(), "group").start().expect("it starts");
-        let (unblock, blocked) = bounded::<()>(0);
-        let (hang, hangs) = bounded(1);
-        // The first event of a second election blocks the driver.
-        elector.runtime.add(ElectionSetup {
-            group: Group::new("other").expect("a valid name"),
-            shard: "other".into(),
-            participant: Participant::Elector { is_candidate: true, priority: 0 },
-            events: EventSenders::forwarding(move |_| {
-                hang.try_send(()).ok();
-                blocked.recv().ok();
-            }),
-            on_activity: None,
-        });
-        hangs.recv_timeout(CAP).expect("it wins");
-
+        let unblock = elector.runtime.block_driver();
         let health = elector.health();
         drop(unblock);
         assert_eq!(health.map_err(|error| error.kind()), Err(ErrorKind::Timeout));

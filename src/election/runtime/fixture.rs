@@ -1,9 +1,10 @@
-//! An election's handle without any thread, for tests that call the runtime's parts directly.
+//! For unit tests: an election's handle without any thread, and a driver that hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, unbounded};
+use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
+use servers::CAP;
 
 use super::callbacks::reports::{ReportCallbacks, Reports, ReportsOpen};
 use super::commands::{Command, Commands, ElectionId};
@@ -13,6 +14,7 @@ use super::warnings::Warnings;
 use super::work::LeaderWork;
 use super::work::clean_up::CleanUp;
 use super::work::threads::WorkThreads;
+use super::{ElectionSetup, EventSenders, Participant, Runtime};
 use crate::base::Instant;
 use crate::election::leadership::{CommonState, Leadership};
 use crate::election::model::{Demotion, Error, Group, InstanceId, Leader, Options, Reason, Timing};
@@ -20,7 +22,7 @@ use crate::election::model::{Demotion, Error, Group, InstanceId, Leader, Options
 pub(super) const SECOND: Duration = Duration::from_secs(1);
 pub(super) const HOUR: Duration = Duration::from_secs(3600);
 
-/// No lease expires during a test, and no callback is slow. The safety margin is three minutes.
+/// No lease expires during a test.
 pub(super) fn timing() -> Timing {
     Options { ttl: HOUR, ..Options::default() }.check().expect("valid options")
 }
@@ -115,5 +117,26 @@ impl ElectionFixture {
             errors: self.errors.try_iter().map(|error| error.to_string()).collect(),
             leaders: self.leaders.try_iter().collect(),
         }
+    }
+}
+
+impl Runtime {
+    /// Blocks the driver in the first event of another election, until the result is dropped.
+    pub(crate) fn block_driver(&self) -> Sender<()> {
+        let (entered, has_entered) = unbounded();
+        let (unblock, blocked) = bounded(0);
+        let events = EventSenders::forwarding(move |_| {
+            entered.send(()).ok();
+            blocked.recv_timeout(CAP).ok();
+        });
+        self.add(ElectionSetup {
+            group: self.group.shard("blocking"),
+            shard: "blocking".into(),
+            participant: Participant::Elector { is_candidate: true, priority: 0 },
+            events,
+            on_activity: None,
+        });
+        has_entered.recv_timeout(CAP).expect("the election has an event");
+        unblock
     }
 }

@@ -123,6 +123,7 @@ mod tests {
     #[test]
     fn a_member_with_more_flags_than_names_is_unreadable() {
         let entry = MemberEntry { id: "id".into(), digests: ["names".into(), "state".into()] };
+        // The state has the capacity, whether the member is settled, and two flags.
         let texts =
             |names: &str| Texts::from([("names".into(), names.into()), ("state".into(), "9 1 h.".into())]);
         assert!(Member::decode(&entry, &texts("a\nb\n")).is_some());

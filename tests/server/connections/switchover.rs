@@ -367,9 +367,9 @@ fn a_name_that_leads_to_no_primary_or_whose_look_up_hangs_fails_neither_renewals
             assert!(hangs || replica.admin().calls("hello") > 0, "the name was not checked");
             let warning =
                 format!("primary.test no longer points to {}, which stays in use", primary.address());
-            wait_until(|| warnings.with(&warning).is_empty() == hangs);
             assert!(term.is_valid());
             elector.stop().expect("a clean stop");
+            assert_eq!(warnings.with(&warning).is_empty(), hangs, "only a new address is worth a warning");
         });
     });
 }

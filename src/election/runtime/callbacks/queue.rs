@@ -19,7 +19,7 @@ use crate::election::runtime::handle::ElectionHandle;
 use crate::election::runtime::work::clean_up::{CleanUp, STOP_SHARDS_IN_PARALLEL};
 
 /// How long the queue can be before whole terms are skipped.
-const BACKLOG: usize = 256;
+pub(super) const BACKLOG: usize = 256;
 
 pub(super) enum Call {
     Promote(TermCall, Option<ReleaseGuard>),

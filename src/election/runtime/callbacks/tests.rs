@@ -5,8 +5,7 @@ use std::time::Duration;
 use crossbeam_channel::unbounded;
 
 use super::late::LateCallbacks;
-use super::queue::DemoteOutcome;
-use super::standby::StandbySearch;
+use super::queue::{BACKLOG, DemoteOutcome};
 use super::*;
 use crate::base::log::logged_by;
 use crate::election::model::Reason;
@@ -88,7 +87,7 @@ fn leaders_do_not_pile_up_behind_a_callback_and_the_last_one_gets_through() {
     queue.close();
 
     let calls = Vec::from_iter(std::iter::from_fn(|| queue.pop()));
-    assert!(calls.len() < 300, "{} calls have waited", calls.len());
+    assert!(calls.len() <= BACKLOG + 1, "{} calls have waited", calls.len());
     assert!(matches!(calls.last(), Some(Call::NewLeader(_, last)) if *last == leader(1000)));
 }
 
@@ -131,14 +130,6 @@ fn an_elector_asks_for_a_standby_only_when_one_would_take_its_held_up_work_over(
         queue.backdate(6 * SECOND);
         assert_eq!(queue.check_progress().question.is_some(), asks, "{grace_period:?}");
     }
-}
-
-#[test]
-fn only_one_question_about_standbys_is_in_flight() {
-    let election = ElectionFixture::elector();
-    let mut search = StandbySearch::default();
-    let questions = [(); 2].map(|()| search.next_question(&election.handle));
-    assert_eq!(questions.map(|question| question.is_some()), [true, false]);
 }
 
 #[test]

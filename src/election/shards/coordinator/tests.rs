@@ -43,25 +43,6 @@ fn stop() -> ShardsCommand {
     ShardsCommand::Stop(Instant::now() + CAP)
 }
 
-/// Blocks the driver until the result is dropped.
-fn block_driver(runtime: &Runtime) -> Sender<()> {
-    let (entered, has_entered) = unbounded();
-    let (unblock, blocked) = bounded(0);
-    let events = EventSenders::forwarding(move |_| {
-        entered.send(()).ok();
-        blocked.recv_timeout(CAP).ok();
-    });
-    runtime.add(ElectionSetup {
-        group: runtime.group.shard("blocking"),
-        shard: "blocking".into(),
-        participant: Participant::Elector { is_candidate: true, priority: 0 },
-        events,
-        on_activity: None,
-    });
-    has_entered.recv_timeout(CAP).expect("the election has an event");
-    unblock
-}
-
 /// Passes on the deadline of each request, and gives no useful reply.
 struct DeadlineRecorder(Sender<Instant>);
 
@@ -83,7 +64,7 @@ fn no_heartbeat_is_sent_while_the_driver_hangs() {
     let (sender, requests) = unbounded();
     coordinator.session = Box::new(DeadlineRecorder(sender));
 
-    let unblock = block_driver(&coordinator.runtime);
+    let unblock = coordinator.runtime.block_driver();
     coordinator.round();
     assert!(requests.is_empty());
 
@@ -95,10 +76,9 @@ fn no_heartbeat_is_sent_while_the_driver_hangs() {
 }
 
 #[test]
-#[ignore = "slow"]
 fn the_health_check_fails_while_the_driver_hangs() {
     let shards = Shards::builder(MemoryStore::new(), "group", ["a"]).ttl(CAP).start().expect("good options");
-    let unblock = block_driver(&shards.runtime);
+    let unblock = shards.runtime.block_driver();
     assert_eq!(shards.health().map_err(|error| error.kind()), Err(ErrorKind::Timeout));
 
     drop(unblock);

@@ -335,7 +335,7 @@ impl GroupKeys {
     }
 
     /// Asks the leader to step down with its next renewal, and says who holds the lease. `successor` is the standby
-    /// that should lead next, or is empty to leave that open.
+    /// that should lead next, or `None` to leave that open.
     fn ask_to_resign(&mut self, successor: Option<InstanceId>, now: Duration) -> Answer {
         let answer = self.look(now);
         // A lease without a token is parked or belongs to a Go instance, so nobody would read the request.

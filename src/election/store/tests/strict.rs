@@ -370,7 +370,8 @@ fn a_parked_lease_without_a_quorum_is_an_error_and_can_be_confirmed_later() {
         assert!(message.contains("only 0 did in time"), "{message}");
         let handshakes = server.admin().calls("hello");
         assert!(expect_held(a.look()).is_parked());
-        assert_eq!(server.admin().calls("hello"), handshakes + 1, "the primary may have been replaced");
+        // It must connect again, since the primary may have been replaced.
+        assert_eq!(server.admin().calls("hello"), handshakes + 1);
         assert_eq!(server.command(&["HEXISTS", a.group.term(), "lineage"]), Reply::Int(0));
     }
     // Once the replica acknowledges it, the same parked lease is confirmed, and lasts for the longest ttl again.

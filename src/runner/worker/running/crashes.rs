@@ -275,12 +275,14 @@ mod tests {
         // The start of the second suspect excuses the first, while no record can be written.
         let records = queue.store.keys.records();
         server.command(&["SET", &records, "not a hash"]);
+        // Any record will do whose next crash is not excused yet.
         let record = CrashRecord { shared: 4, excused: 3 };
         for index in 0..2 {
             let fetched = FetchedEntry { batch: batch.clone(), index };
             instance.suspects.try_start(Suspect::new(queue.index, &fetched, record), Duration::ZERO);
         }
         excuse_suspects(instance, queue);
+        assert_eq!(instance.suspects.unexcused(queue.index).len(), 2, "nothing was saved");
 
         server.command(&["DEL", &records]);
         excuse_suspects(instance, queue);

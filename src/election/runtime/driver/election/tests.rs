@@ -88,8 +88,10 @@ impl DrivenElection {
     }
 
     fn has_sent(&self, is_wanted: fn(&LeaseScript) -> bool) -> bool {
-        let is_match = |request: &IoRequest| matches!(request, IoRequest::Send(queued) if is_wanted(&queued.operation.script));
-        self.requests.iter().any(is_match)
+        self.requests.iter().any(|request| match request {
+            IoRequest::Send(queued) => is_wanted(&queued.operation.script),
+            _ => false,
+        })
     }
 }
 
@@ -224,7 +226,7 @@ fn late_work_is_logged_unless_it_is_harmless() {
             ignores_late_work;
         let driven = DrivenElection::contending(fixture, None);
 
-        // The term has lost its lease, and the clock began longer ago than the safety margin.
+        // The clean-up began at the clock's origin and has no lease, so it is late.
         let timing = Timing { safety_margin: Duration::ZERO, ..timing() };
         let clean_up = CleanUp::begin(TOKEN, Reason::Expired, Instant::from_millis(0), timing);
         assert_eq!(logged_by(|| driven.election.warn_if_late(&clean_up)).len(), warnings);
