@@ -62,13 +62,3 @@ impl CallbackRules {
         self.timing.grace_period.max(SHORTEST_STUCK)
     }
 }
-
-#[cfg(test)]
-impl CallbackRules {
-    /// For a program with an `on_promote`, and a grace period of one second.
-    pub(crate) fn for_test(wait: CallbackWait) -> Self {
-        use crate::election::runtime::fixture::{SECOND, timing};
-
-        Self { wait, has_on_promote: true, timing: Timing { grace_period: SECOND, ..timing() } }
-    }
-}

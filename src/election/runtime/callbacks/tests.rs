@@ -11,6 +11,13 @@ use crate::base::log::logged_by;
 use crate::election::model::Reason;
 use crate::election::runtime::fixture::{ElectionFixture, HOUR, SECOND, leader, timing};
 
+impl CallbackRules {
+    /// For a program with an `on_promote`, and a grace period of one second.
+    pub(crate) fn for_test(wait: CallbackWait) -> Self {
+        Self { wait, has_on_promote: true, timing: Timing { grace_period: SECOND, ..timing() } }
+    }
+}
+
 fn queue(wait: CallbackWait) -> CallQueue {
     CallQueue::new(CallbackRules::for_test(wait))
 }
