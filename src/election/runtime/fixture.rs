@@ -121,7 +121,7 @@ impl ElectionFixture {
 }
 
 impl Runtime {
-    /// Blocks the driver in the first event of another election, until the result is dropped.
+    /// Blocks the driver in the first event of another election, until the result is dropped or `CAP` has passed.
     pub(crate) fn block_driver(&self) -> Sender<()> {
         let (entered, has_entered) = unbounded();
         let (unblock, blocked) = bounded(0);

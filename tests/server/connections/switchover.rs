@@ -369,7 +369,7 @@ fn a_name_that_leads_to_no_primary_or_whose_look_up_hangs_fails_neither_renewals
                 format!("primary.test no longer points to {}, which stays in use", primary.address());
             assert!(term.is_valid());
             elector.stop().expect("a clean stop");
-            assert_eq!(warnings.with(&warning).is_empty(), hangs, "only a new address is worth a warning");
+            assert_eq!(warnings.with(&warning).is_empty(), hangs, "only an unusable address is logged");
         });
     });
 }

@@ -58,14 +58,18 @@ mod tests {
     #[test]
     fn the_next_question_waits_for_the_last_answer_and_for_a_pause() {
         let long_ago = Instant::from_millis(0);
-        // However slow the test is, no pause has passed since then.
-        let just_now = Instant::now() + HOUR;
+        // In the future, so that the pause does not end during the test.
+        let in_an_hour = Instant::now() + HOUR;
         for (is_in_flight, asked_at, asks) in
-            [(false, long_ago, true), (true, long_ago, false), (false, just_now, false)]
+            [(false, long_ago, true), (true, long_ago, false), (false, in_an_hour, false)]
         {
             let answer = is_in_flight.then(crossbeam_channel::never);
             let mut search = StandbySearch { asked_at: Some(asked_at), answer };
             assert_eq!(search.next_question(&ElectionFixture::elector().handle).is_some(), asks);
+            if asks {
+                assert!(search.answer.is_some());
+                assert!(search.asked_at > Some(long_ago));
+            }
         }
     }
 }

@@ -275,7 +275,7 @@ mod tests {
         // The start of the second suspect excuses the first, while no record can be written.
         let records = queue.store.keys.records();
         server.command(&["SET", &records, "not a hash"]);
-        // Any record will do whose next crash is not excused yet.
+        // `excused` differs from `shared`, so an excuse changes the record.
         let record = CrashRecord { shared: 4, excused: 3 };
         for index in 0..2 {
             let fetched = FetchedEntry { batch: batch.clone(), index };
