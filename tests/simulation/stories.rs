@@ -203,3 +203,21 @@ fn a_win_that_was_withdrawn_ends_no_term() {
     let broken = run(&world(faults, Some(Bug::UnconfirmedWinIsFloor)), &mut chances, false).broken;
     assert!(broken.as_ref().is_some_and(|it| it.contains("resigns without a second leader")), "{broken:?}");
 }
+
+/// Instance 0 wins and dies without the reply. The new primary's clock is behind, so that lease lasts longer there, which
+/// looks like a renewal. Without the term key, the next token is smaller, and the standbys have that leader resign once.
+#[test]
+fn a_win_that_a_failover_prolongs_counts_as_a_term() {
+    let faults = vec![
+        fault(900, 200, FaultKind::HoleIn(0)),
+        fault(1050, 1750, FaultKind::Crash(0)),
+        fault(1400, 50, FaultKind::Failover { to: 0, old: OldPrimary::Gone, cut: None }),
+        fault(2600, 0, FaultKind::DeleteTerm),
+    ];
+    let mut plan = Plan { clocks: vec![60 * TTL, 0, 0], ..world(faults, None) };
+    plan.instances[0].priority = Some(1);
+
+    let result = run(&plan, &mut Scripted { within: Vec::new(), reaction: MS }, true);
+    assert_eq!(result.broken, None, "\n{}", result.trace.join("\n"));
+    assert_eq!(result.figures.resignations, 1, "\n{}", result.trace.join("\n"));
+}

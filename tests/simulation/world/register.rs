@@ -17,6 +17,9 @@ const MOST_CHANGES: u32 = 20;
 pub(super) struct Register {
     /// Every term writes, so this is also the highest token that anybody has led with.
     highest: u64,
+    /// The highest token whose lease a failover has moved to a clock that is behind. Its time left grows there, as by a
+    /// renewal.
+    prolonged: u64,
     /// Whether an instance has led although a higher token had been given.
     needs_healing: bool,
     /// When the last term began or ended.
@@ -58,14 +61,25 @@ impl<C: Chance> World<'_, C> {
         }
     }
 
+    /// Notes the lease of a replica that is about to become the primary.
+    pub(super) fn note_prolonged_lease(&mut self, replica: usize) {
+        let [old, new] = [self.servers.primary, replica].map(|node| &self.servers.nodes[node].server);
+        if let Some((_, Some(token))) = new.held()
+            && new.time(self.now) < old.time(self.now)
+        {
+            self.register.prolonged = self.register.prolonged.max(token);
+        }
+    }
+
     /// No world has an operator, so a leader resigns only for a higher token. That token was given during its term, which
     /// means two leaders, or before it, which means that the token has fallen.
     pub(super) fn check_resignation(&mut self, who: usize, token: u64) {
         self.checker.figures.resignations += 1;
         // A standby cannot tell whether a winner has received its reply. But a win that replicas must acknowledge is often
-        // withdrawn, so there it takes a term.
+        // withdrawn, so there it takes a term, or a lease that seems to have been renewed.
         let needs_replicas = self.instances[who].settings.timing.strict.is_some_and(|it| it.replicas > 0);
-        let highest = if needs_replicas { self.register.highest } else { self.checker.last_token };
+        let highest_term = self.register.highest.max(self.register.prolonged);
+        let highest = if needs_replicas { highest_term } else { self.checker.last_token };
         self.checker.holds(self.now, token < highest, || {
             format!("instance {who} resigns without a second leader or a falling token")
         });

@@ -201,6 +201,7 @@ impl<C: Chance> World<'_, C> {
         self.checker.figures.failovers += 1;
         self.checker.figures.counted_failovers += u64::from(self.relies_on_count());
         self.note(|| format!("server {chosen} becomes the primary"));
+        self.note_prolonged_lease(chosen);
         self.servers.promote(chosen);
         self.expire_lease(chosen);
         let plan = &self.plan.faults[fault];
