@@ -70,8 +70,9 @@ fn a_queue_that_was_emptied_does_not_wait_for_the_backlog_of_another() -> TaskRe
         std::thread::sleep(Duration::from_millis(500));
         fixture.fill(1000);
         wait_until(|| client.stats().is_ok_and(|it| it.running <= 2 && it.length < 998));
+        // Earlier runs are dropped first, since the urgent task may start before `dispatch` returns.
+        runs.try_iter().for_each(drop);
         urgent.dispatch(&client, &0)?;
-        runs.try_iter().count();
         assert!((0..6).any(|_| runs.recv_timeout(CAP) == Ok(0)), "weight {weight}");
         drop(go);
     }
