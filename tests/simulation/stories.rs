@@ -204,10 +204,11 @@ fn a_win_that_was_withdrawn_ends_no_term() {
     assert!(broken.as_ref().is_some_and(|it| it.contains("resigns without a second leader")), "{broken:?}");
 }
 
-/// Instance 0 wins and dies without the reply. The new primary's clock is behind, so that lease lasts longer there, which
-/// looks like a renewal. Without the term key, the next token is smaller, and the standbys have that leader resign once.
+/// Instance 0 wins and dies without the reply. The new primary's clock is behind, so the lease lasts longer there, and
+/// the standbys take that for a renewal. Then the term key is deleted. Instance 0 restarts without its token, and wins
+/// first because of its priority. Its new token is smaller, so the standbys have it resign once.
 #[test]
-fn a_win_that_a_failover_prolongs_counts_as_a_term() {
+fn a_lease_that_a_failover_prolongs_can_make_a_later_leader_resign() {
     let faults = vec![
         fault(900, 200, FaultKind::HoleIn(0)),
         fault(1050, 1750, FaultKind::Crash(0)),

@@ -17,8 +17,8 @@ const MOST_CHANGES: u32 = 20;
 pub(super) struct Register {
     /// Every term writes, so this is also the highest token that anybody has led with.
     highest: u64,
-    /// The highest token whose lease a failover has moved to a clock that is behind. Its time left grows there, as by a
-    /// renewal.
+    /// The highest token whose lease a failover has moved to a clock that is far behind. Its time left grows there,
+    /// as by a renewal.
     prolonged: u64,
     /// Whether an instance has led although a higher token had been given.
     needs_healing: bool,
@@ -61,12 +61,16 @@ impl<C: Chance> World<'_, C> {
         }
     }
 
-    /// Notes the lease of a replica that is about to become the primary.
-    pub(super) fn note_prolonged_lease(&mut self, replica: usize) {
-        let [old, new] = [self.servers.primary, replica].map(|node| &self.servers.nodes[node].server);
-        if let Some((_, Some(token))) = new.held()
-            && new.time(self.now) < old.time(self.now)
-        {
+    /// Notes the lease of a new primary if its clock is far enough behind for that lease to look renewed.
+    pub(super) fn note_prolonged_lease(&mut self, primary: usize) {
+        let server = &self.servers.nodes[primary].server;
+        let Some((_, Some(token))) = server.held() else { return };
+
+        // The lags of several failovers add up, so this one counts from the clock that is furthest ahead.
+        let latest = self.servers.nodes.iter().map(|node| node.server.time(self.now)).max();
+        let lag = latest.unwrap_or_default().saturating_sub(server.time(self.now));
+        // A standby takes a quarter of the ttl for a renewal, and the drift of its own clock can add to the lag.
+        if self.instances.iter().any(|instance| lag > instance.settings.timing.ttl / 5) {
             self.register.prolonged = self.register.prolonged.max(token);
         }
     }

@@ -18,7 +18,7 @@ use crate::redis::CallError;
 pub(super) struct Floor {
     token: u64,
     raise: RaiseState,
-    /// A strict win that may yet be withdrawn: its token, and an expiry that it can only pass by a renewal.
+    /// A strict win that may yet be withdrawn: its token, and the expiry beyond which it counts as renewed.
     unproven_win: Option<(u64, Instant)>,
 }
 
@@ -59,6 +59,8 @@ impl Floor {
 
     /// Whether the holder of this lease has begun a term. A strict win is withdrawn if too few replicas acknowledge it, as
     /// on an old primary, and must not cost the real leader its term. So it counts only once it has been renewed.
+    ///
+    /// A failover to a server whose clock is behind prolongs a lease, too. That looks the same, and can cost one handover.
     fn watch_for_term(&mut self, token: u64, lease: &HeldLease, sent_at: Instant, now: Instant) -> bool {
         let Some(holder) = lease.strict.filter(|holder| holder.settings.replicas > 0) else { return true };
         let Some(remaining) = lease.remaining else { return false };
