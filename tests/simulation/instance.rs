@@ -73,7 +73,15 @@ pub(super) struct Instance {
     pub(super) leaves_lease: bool,
     /// When it was asked to stop, unless a fault has delayed the stop since.
     pub(super) stopping: Option<Nanos>,
-    pub(super) last_demotion: Option<(Nanos, Reason)>,
+    pub(super) last_demotion: Option<Demotion>,
+}
+
+/// The end of a term.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Demotion {
+    pub(super) token: u64,
+    pub(super) at: Nanos,
+    pub(super) reason: Reason,
 }
 
 /// The deadline that `is_leader()` compares with the clock.
@@ -239,9 +247,8 @@ impl Instance {
     /// The operation for its session.
     pub(super) fn operation(&self, script: impl Into<LeaseScript>) -> LeaseOperation {
         let mut script = script.into();
-        if let (LeaseScript::Release { reason, .. }, Some((_, demotion))) = (&mut script, self.last_demotion)
-        {
-            *reason = demotion.as_str();
+        if let (LeaseScript::Release { reason, .. }, Some(demotion)) = (&mut script, self.last_demotion) {
+            *reason = demotion.reason.as_str();
         }
         let timing = &self.settings.timing;
         LeaseOperation {

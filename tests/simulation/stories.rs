@@ -222,3 +222,20 @@ fn a_lease_that_a_failover_prolongs_can_make_a_later_leader_resign() {
     assert_eq!(result.broken, None, "\n{}", result.trace.join("\n"));
     assert_eq!(result.figures.resignations, 1, "\n{}", result.trace.join("\n"));
 }
+
+/// Instance 0 has stepped down long ago, and is stopped while it wins again. No term begins, so it releases that lease at once.
+#[test]
+fn a_win_during_a_stop_is_released_without_a_term() {
+    let faults = vec![
+        fault(100, 200, FaultKind::StepDown(0)),
+        fault(2000, 3000, FaultKind::Stop(1)),
+        fault(2001, 3000, FaultKind::Stop(0)),
+    ];
+    let mut plan = Plan { conditions: Conditions::Calm, replicas: 0, ..world(faults, None) };
+    plan.instances.truncate(2);
+    plan.instances.iter_mut().for_each(|instance| instance.timing.strict = None);
+
+    let result = run(&plan, &mut Scripted { within: Vec::new(), reaction: 0 }, true);
+    assert_eq!(result.broken, None, "\n{}", result.trace.join("\n"));
+    assert_eq!(result.figures.leases, result.figures.promotions + 1, "\n{}", result.trace.join("\n"));
+}

@@ -42,12 +42,14 @@ impl<C: Chance> World<'_, C> {
             });
         }
 
+        // A win that arrives during a stop is released too, but it has begun no term.
         if self.plan.conditions == Conditions::Calm
-            && let Some((ended_at, _)) = it.last_demotion
+            && let Some(demotion) = it.last_demotion
+            && demotion.token == released
         {
             // The clock can be slow by a hundredth. Threads and a request in flight add less than 20 ms.
             let margin = nanos(it.settings.timing.safety_margin) / 100 * 102;
-            let latest = it.free_at.max(ended_at + margin) + 20 * MS;
+            let latest = it.free_at.max(demotion.at + margin) + 20 * MS;
             self.checker.holds(self.now, self.now <= latest, || {
                 format!("instance {who} waits for its callbacks beyond the safety margin")
             });

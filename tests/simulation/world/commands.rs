@@ -46,7 +46,7 @@ impl<C: Chance> World<'_, C> {
             self.checker
                 .holds(self.now, it.proof.is_none(), || format!("instance {who} leads on after giving up"));
         }
-        if has_failed && matches!(it.last_demotion, Some((_, Reason::SteppedDown))) {
+        if has_failed && it.last_demotion.is_some_and(|demotion| demotion.reason == Reason::SteppedDown) {
             self.checker.broken(self.now, format!("instance {who} hides the failure of its job"));
         }
     }

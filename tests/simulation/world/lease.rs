@@ -2,6 +2,7 @@
 
 use super::super::chance::Chance;
 use super::super::checker::Cause;
+use super::super::instance::Demotion;
 use super::super::plan::{Conditions, LONGEST_RESERVATION, MS, Nanos, nanos};
 use super::super::server::{Held, Server, is_parked};
 use super::{Event, World};
@@ -64,7 +65,8 @@ impl<C: Chance> World<'_, C> {
             let expiries = &mut self.checker.expiries_in_a_row;
             *expiries = if cause == Cause::Expired { *expiries + 1 } else { 0 };
             let leader = self.instances.iter().find(|it| it.id == holder);
-            let has_failed = leader.and_then(|it| it.last_demotion).is_some_and(|(_, why)| why.is_failure());
+            let demotion = leader.and_then(|it| it.last_demotion);
+            let has_failed = demotion.is_some_and(|demotion| demotion.reason.is_failure());
             let is_unstable =
                 cause == Cause::Expired || has_failed || now <= self.checker.won_at + nanos(SHORT_TERM);
             self.checker.unstable_terms = if is_unstable { self.checker.unstable_terms + 1 } else { 0 };
@@ -107,7 +109,7 @@ impl<C: Chance> World<'_, C> {
         {
             // The instances that could contend when the lease ended.
             let able = self.instances.iter().filter(|it| {
-                let rests = it.last_demotion.is_some_and(|(at, reason)| {
+                let rests = it.last_demotion.is_some_and(|Demotion { at, reason, .. }| {
                     reason != Reason::Stopped && at + nanos(it.settings.timing.wait) * 2 > since
                 });
                 it.machine.is_some()

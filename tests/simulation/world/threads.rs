@@ -2,7 +2,9 @@
 
 use super::super::chance::{Chance, ExtraFault};
 use super::super::checker::Cause;
-use super::super::instance::{Duties, JobCondition, LastEvent, PendingCallbacks, Proof, Request, Work};
+use super::super::instance::{
+    Demotion, Duties, JobCondition, LastEvent, PendingCallbacks, Proof, Request, Work,
+};
 use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
 use crate::base::Instant;
@@ -364,7 +366,7 @@ impl<C: Chance> World<'_, C> {
         });
         let it = &mut self.instances[who];
         it.last_event = LastEvent::Nothing;
-        it.last_demotion = Some((now, reason));
+        it.last_demotion = Some(Demotion { token, at: now, reason });
         it.duties.must_renew = false;
         self.end_work(who, token, reason);
         self.call_on_demote(who);
