@@ -20,6 +20,8 @@ pub(super) struct Register {
     /// The highest token whose lease a failover has moved to a clock that is far behind. Its time left grows there,
     /// as by a renewal.
     prolonged: u64,
+    /// The servers that a failover has replaced.
+    former_primaries: Vec<usize>,
     /// Whether an instance has led although a higher token had been given.
     needs_healing: bool,
     /// When the last term began or ended.
@@ -61,16 +63,18 @@ impl<C: Chance> World<'_, C> {
         }
     }
 
-    /// Notes the lease of a new primary if its clock is far enough behind for that lease to look renewed.
-    pub(super) fn note_prolonged_lease(&mut self, primary: usize) {
-        let server = &self.servers.nodes[primary].server;
-        let Some((_, Some(token))) = server.held() else { return };
+    /// After a failover from the server `old`, notes the lease if the new primary's clock makes it look renewed.
+    pub(super) fn note_prolonged_lease(&mut self, old: usize) {
+        self.register.former_primaries.push(old);
+        let server = &self.servers.nodes[self.servers.primary].server;
+        let (Some((_, Some(token))), Some(term)) = (server.held(), &server.keys.term) else { return };
 
-        // The lags of several failovers add up, so this one counts from the clock that is furthest ahead.
-        let latest = self.servers.nodes.iter().map(|node| node.server.time(self.now)).max();
-        let lag = latest.unwrap_or_default().saturating_sub(server.time(self.now));
-        // A standby takes a quarter of the ttl for a renewal, and the drift of its own clock can add to the lag.
-        if self.instances.iter().any(|instance| lag > instance.settings.timing.ttl / 5) {
+        // The lags of several failovers add up, so the lag counts from the former primary that is furthest ahead.
+        let clock = |&node: &usize| self.servers.nodes[node].server.time(self.now);
+        let furthest_ahead = self.register.former_primaries.iter().map(clock).max().unwrap_or_default();
+        let lag = furthest_ahead.saturating_sub(server.time(self.now));
+        // A standby counts a lease as renewed once it has grown by ttl / 4. Its own clock's drift can supply part of that.
+        if lag > term.ttl / 5 {
             self.register.prolonged = self.register.prolonged.max(token);
         }
     }

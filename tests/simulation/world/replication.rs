@@ -201,9 +201,10 @@ impl<C: Chance> World<'_, C> {
         self.checker.figures.failovers += 1;
         self.checker.figures.counted_failovers += u64::from(self.relies_on_count());
         self.note(|| format!("server {chosen} becomes the primary"));
+        let replaced = self.servers.primary;
         self.servers.promote(chosen);
         self.expire_lease(chosen);
-        self.note_prolonged_lease(chosen);
+        self.note_prolonged_lease(replaced);
         let plan = &self.plan.faults[fault];
         let rest = (plan.at + plan.lasts).saturating_sub(self.now);
         for node in 0..self.servers.nodes.len() {
