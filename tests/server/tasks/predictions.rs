@@ -27,6 +27,8 @@ impl Group {
             .on_measured(move |measurement| _ = sender.send(measurement.clone()));
         let runner = options(builder).start().expect("it starts");
         wait_until(|| runner.stats().is_ok_and(|stats| stats.has_group && stats.workers == 20));
+        // There is no average while the first measurement moves the timings to this key.
+        wait_until(|| server.command(&["EXISTS", "{taskrunner:g:metrics}:last"]).int() == 1);
         Self { runner, measurements, server }
     }
 
