@@ -1,5 +1,6 @@
 //! Work that comes in thousands shares its round trips, and needs no search for each task.
 
+use std::collections::HashSet;
 use std::fs;
 use std::process::Command;
 use std::sync::RwLock;
@@ -22,6 +23,8 @@ const FEW: u32 = TASKS / 20;
 struct CallCounter {
     relay: Relay,
     calls: Arc<AtomicU32>,
+    /// What those calls had after the script's text.
+    arguments: Arc<Mutex<HashSet<Vec<u8>>>>,
     /// Those calls wait while the test holds this for writing.
     barrier: Arc<RwLock<()>>,
 }
@@ -31,16 +34,22 @@ impl CallCounter {
         let read = |name| fs::read(format!("{ASSEMBLED}/runner/store/{name}.lua")).expect("a script");
         let scripts = Vec::from_iter(names.iter().map(read));
         let calls = Arc::new(AtomicU32::new(0));
+        let arguments = Arc::new(Mutex::new(HashSet::new()));
         let barrier = Arc::new(RwLock::new(()));
 
-        let (counted, passed) = (Arc::clone(&calls), Arc::clone(&barrier));
+        let (counted, seen, passed) = (Arc::clone(&calls), Arc::clone(&arguments), Arc::clone(&barrier));
         let relay = command_proxy::with_script_texts(server, move |command| {
             if command.get(1).is_some_and(|text| scripts.contains(text)) {
                 drop(passed.read());
                 counted.fetch_add(1, Ordering::SeqCst);
+                seen.lock().expect("no panic").extend(command[2..].iter().cloned());
             }
         });
-        Self { relay, calls, barrier }
+        Self { relay, calls, arguments, barrier }
+    }
+
+    fn has_seen(&self, argument: &str) -> bool {
+        self.arguments.lock().expect("no panic").contains(argument.as_bytes())
     }
 
     /// The number of calls since this was last asked.
@@ -249,22 +258,33 @@ fn tasks_without_a_permit_are_held_back_together_and_then_each_runs_once() {
 
 #[test]
 fn tasks_without_a_permit_get_theirs_together_and_keep_their_order() -> TaskResult {
-    const KEYS: u32 = TASKS / 3;
+    // Each key has two pairs of neighbours, so order counts within a call and between calls.
+    let key_of = |number: &u32| number / 2 % (TASKS / 4);
     let server = Server::start();
     let counter = CallCounter::new(&server, &["limits/start", "limits/hold_back"]);
     // Like a requeue, this producer knows nothing of the limit.
-    dispatch_all(&client_at(&server.url()), &job())?;
+    let ids = dispatch_all(&client_at(&server.url()), &job())?;
     let (note, runs) = noting::<u32>();
-    let limited = job().concurrency_by(1, |number| (number % KEYS).to_string());
-    let runner = runner_at(&counter.relay.url()).workers(100).task(limited, note).start()?;
+    let limited = job().concurrency_by(1, move |number| key_of(number).to_string());
+    // The cap prevents prefetching. A pause of the machine would hand prefetched tasks back, and each would then ask alone.
+    let queue = Queue::default().max_workers(100);
+    let runner = runner_at(&counter.relay.url()).workers(100).queue(queue).task(limited, note).start()?;
 
     let mut ran = Vec::from_iter((0..TASKS).map(|_| runs.recv_timeout(CAP).expect("a task runs").0));
     runner.stop(CAP)?;
-    // This sort keeps the order within each key.
-    ran.sort_by_key(|number| number % KEYS);
-    assert_eq!(ran, Vec::from_iter((0..KEYS).flat_map(|key| [key, key + KEYS, key + 2 * KEYS])));
     let calls = counter.take();
     assert!(calls <= TASKS / 5, "{calls} calls");
+
+    // This sort keeps the order within each key.
+    ran.sort_by_key(key_of);
+    for (key, ran) in (0..).zip(ran.chunks_mut(4)) {
+        let tasks = Vec::from_iter((0..TASKS).filter(|number| key_of(number) == key));
+        // A task that asks alone, as the first fetched one does, can be overtaken. Only such a call has an id as an argument.
+        if tasks.iter().any(|&task| counter.has_seen(&ids[task as usize])) {
+            ran.sort();
+        }
+        assert_eq!(ran, tasks);
+    }
     assert_eq!(server.command(&["KEYS", "*:limit*"]).list(), []);
     Ok(())
 }
