@@ -266,7 +266,7 @@ fn tasks_without_a_permit_get_theirs_together_and_keep_their_order() -> TaskResu
     let ids = dispatch_all(&client_at(&server.url()), &job())?;
     let (note, runs) = noting::<u32>();
     let limited = job().concurrency_by(1, move |number| key_of(number).to_string());
-    // The cap prevents prefetching. A pause of the machine would hand prefetched tasks back, and each would then ask alone.
+    // The cap prevents prefetching. A stall of the machine would hand prefetched tasks back, and each would then ask alone.
     let queue = Queue::default().max_workers(100);
     let runner = runner_at(&counter.relay.url()).workers(100).queue(queue).task(limited, note).start()?;
 
