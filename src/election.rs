@@ -27,7 +27,6 @@
 // From the bottom up, the layers are `model`, `rules`, `store`, `leadership`, `runtime`, and then `elector` and `shards`.
 // Each imports only from those before it, and from the Redis client. `src/README.md` follows one acquire through them.
 
-mod deprecated;
 mod elector;
 mod leadership;
 pub(crate) mod model;
@@ -42,8 +41,6 @@ pub(crate) mod store;
 mod simulation;
 
 pub use crate::base::{Instant, join_metrics};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use elector::{Builder, Elector, Observer, inspect, resign, resign_to};
 pub use leadership::{Event, Fence, Leadership, ReleaseGuard};
 #[cfg(feature = "runner")]

@@ -66,7 +66,6 @@ pub(crate) mod model;
 mod backoff;
 mod builder;
 mod client;
-mod deprecated;
 pub(crate) mod diagnosis;
 mod error;
 mod leader;
@@ -83,8 +82,6 @@ pub use client::{
     Batch, Client, ClientBuilder, Context, DelayedTask, Dispatch, Dispatched, Inspector, Next, TaskResult,
     TaskWithResult, TestClient,
 };
-#[doc(hidden)]
-pub use deprecated::*;
 pub use diagnosis::{Problem, ProblemKind, Severity};
 pub use error::{Error, ErrorKind};
 pub use model::{

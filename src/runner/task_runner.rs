@@ -140,9 +140,6 @@ pub struct Activity {
     pub failed: u64,
     /// How many tasks became dead letters.
     pub dead_letters: u64,
-    #[doc(hidden)]
-    #[deprecated = "use `dead_letters`"]
-    pub dead: u64,
     /// How many calls of callbacks were dropped because the callbacks were too slow.
     pub missed: u64,
 }
@@ -185,8 +182,6 @@ impl TaskRunner {
             done: tasks.map(|(_, metrics)| metrics.succeeded()).sum(),
             failed: counters.failed.load(Ordering::Relaxed),
             dead_letters,
-            #[expect(deprecated)]
-            dead: dead_letters,
             missed: callbacks.dropped(),
         }
     }

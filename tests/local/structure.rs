@@ -46,7 +46,6 @@ const ELECTION_LAYERS: [&[&str]; 7] = [
     &["leadership"],
     &["runtime"],
     &["elector", "shards"],
-    &["deprecated"],
 ];
 
 /// Each part of `election::runtime`, and what it may import from the other parts.
@@ -66,7 +65,7 @@ const RUNNER_LAYERS: [&[&str]; 9] = [
     &["shared"],
     &["client"],
     &["leader", "worker"],
-    &["builder", "deprecated", "task_runner"],
+    &["builder", "task_runner"],
 ];
 
 /// Each folder of `runner::worker`, and what it may import from the others. `instance` gets only the files with their state.
@@ -412,7 +411,7 @@ fn imports_between_the_parts_of_the_runtime_point_one_way() {
 fn no_layer_of_the_election_adds_methods_to_a_type_of_another() {
     let modules = Modules::of_library();
     for (module, extended) in &modules.extended {
-        let Some(part) = part_of("election", module).filter(|part| *part != "deprecated") else { continue };
+        let Some(part) = part_of("election", module) else { continue };
         let in_layer = modules.types.iter().filter(|(other, _)| part_of("election", other) == Some(part));
         let own = BTreeSet::from_iter(in_layer.flat_map(|(_, types)| types).cloned());
         assert!(extended.is_subset(&own), "{module:?} adds methods to {:?}", Vec::from_iter(extended - &own));

@@ -37,7 +37,6 @@ const SUBCOMMANDS: [&str; 23] = [
     "queue cancel 1-0 _",
     "queue schedules _",
     "queue migrate _",
-    "queue failed _",
     "queue dead list _",
     "queue dead requeue --all _",
     "queue dead delete --all _",
@@ -115,9 +114,7 @@ fn durations_are_read_in_their_usual_spellings() {
         ("0\r", "0ns"),
     ] {
         // All are out of range for a safety margin, so the message shows what was read.
-        for option in ["--safety-margin", "--stop-margin"] {
-            assert_rejected(&[option, typed], &[&format!("safety margin ({read})")]);
-        }
+        assert_rejected(&["--safety-margin", typed], &[&format!("safety margin ({read})")]);
     }
 }
 

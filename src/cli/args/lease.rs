@@ -26,7 +26,7 @@ pub(crate) struct LeaseOptions {
     pub(crate) jitter: Duration,
 
     /// Stop leading this long before an unrenewed lease expires [default: ttl/20]
-    #[arg(long, alias = "stop-margin", value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration)]
     pub(crate) safety_margin: Option<Duration>,
 
     /// What the leader does when a renewal fails
@@ -52,7 +52,7 @@ pub(crate) struct LeaseOptions {
     pub(crate) http: Option<String>,
 
     /// Instance name, used as a prefix of its random id
-    #[arg(long, alias = "id", value_name = "NAME", value_parser = instance_name)]
+    #[arg(long, value_name = "NAME", value_parser = instance_name)]
     pub(crate) name: Option<String>,
 }
 

@@ -97,10 +97,6 @@ pub(crate) enum QueueCommand {
     /// Move a group's tasks and dead letters out of the old default stream, default:queue
     #[command(after_long_help = migrate::NOTES)]
     Migrate(MigrateOptions),
-
-    /// Deprecated: use `queue dead list`
-    #[command(hide = true, after_long_help = QUEUE_NOTES)]
-    Failed(ListOptions),
 }
 
 const QUEUE_NOTES: &str = "\

@@ -50,7 +50,6 @@ pub(crate) fn run(command: &QueueCommand) -> Result<(), CliError> {
         QueueCommand::Cancel(options) => cancel::run(options, console),
         QueueCommand::Schedules(options) => schedules::run(options, console),
         QueueCommand::Migrate(options) => legacy::migrate(options, console),
-        QueueCommand::Failed(options) => legacy::failed(options, console),
         QueueCommand::Dead { command: DeadCommand::List(options) } => dead::list(options, console),
         QueueCommand::Dead { command: DeadCommand::Requeue(options) } => dead::requeue(options, console),
         QueueCommand::Dead { command: DeadCommand::Delete(options) } => dead::delete(options, console),

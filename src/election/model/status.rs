@@ -81,18 +81,6 @@ pub struct Counters {
     pub errors: u64,
     /// Release notifications from other instances.
     pub notifications: u64,
-    #[doc(hidden)]
-    #[deprecated = "use `notifications`"]
-    pub wakes: u64,
-}
-
-impl Counters {
-    /// Counts a release notification, also under the deprecated name that older programs read.
-    #[expect(deprecated)]
-    pub(crate) fn count_notification(&mut self) {
-        self.notifications += 1;
-        self.wakes = self.notifications;
-    }
 }
 
 /// Who holds a lease, as the store says.

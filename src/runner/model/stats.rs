@@ -56,9 +56,6 @@ pub struct Stats {
     pub next_due: Option<SystemTime>,
     /// How many dead letters the queue has. All its groups share them.
     pub dead_letters: u64,
-    #[doc(hidden)]
-    #[deprecated = "use `dead_letters`"]
-    pub dead: u64,
     /// When the newest dead letter was added, by the server's clock. Also `None` if it could not be read.
     pub last_dead_letter: Option<SystemTime>,
     /// How many instances the group has. One that has not reported for 15 s does not count.

@@ -322,8 +322,6 @@ fn parse(
         delayed,
         next_due,
         dead_letters: dead_count,
-        #[expect(deprecated)]
-        dead: dead_count,
         last_dead_letter: dead_letters.get(1).and_then(time),
         instances: instances.count,
         workers: instances.workers,

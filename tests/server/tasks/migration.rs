@@ -476,23 +476,3 @@ fn a_queue_that_keeps_its_entries_keeps_the_migrated_ones() {
         (vec![699, 700], 700, None)
     );
 }
-
-#[test]
-#[ignore = "slow"]
-fn the_hidden_queue_failed_lists_a_dead_letter_before_and_after_the_migration() {
-    let shop = Shop::new(false, &["shop"]);
-    shop.bury(1, None);
-    shop.run("COPY default:queue:dead default:mail:dead");
-    let mut letter = json!({
-        "id": "1-1", "task_id": "1-0", "task": "note", "attempts": 4, "error": "bad", "payload": 1, "message": message(1),
-    });
-    for line in ["failed", "failed --queue mail", "failed --prefix default --keep-acknowledged --limit 5"] {
-        letter["queue"] = json!(if line.ends_with("mail") { "default:mail" } else { "default:queue" });
-        assert_eq!(shop.json(line), letter, "{line}");
-    }
-    shop.json("migrate");
-    letter["queue"] = json!("queue");
-    letter["id"] = shop.json("dead list")["id"].take();
-    assert_eq!(shop.json("failed"), letter);
-    assert!(!shop.prints("--help").contains("\n  failed "));
-}

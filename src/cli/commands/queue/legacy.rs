@@ -5,13 +5,11 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::console::Console;
-use super::dead_letter;
-use super::target::{Target, builder, read_error, write_error};
-use super::text::or_empty_notice;
+use super::target::{builder, write_error};
 use crate::base::escape_controls;
-use crate::cli::args::queue::{ListOptions, MigrateOptions};
+use crate::cli::args::queue::MigrateOptions;
 use crate::cli::output::{CliError, Format, JsonObject, usage};
-use crate::runner::{Client, DeadLetterFilter, Error, LegacyQueue, Queue};
+use crate::runner::{Error, LegacyQueue, Queue};
 
 /// What is left in the old stream. An error is shown, but does not fail a command about the group's own queue.
 pub(super) type LegacyLookup = Result<Option<LegacyQueue>, Error>;
@@ -29,38 +27,6 @@ pub(super) fn migrate(options: &MigrateOptions, console: &Console) -> Result<(),
         Format::Text => format!("migrated {done}"),
         Format::Json => JsonObject::new("tasks", done.tasks).field("dead", done.dead_letters).end(),
     }])
-}
-
-/// `queue failed`. Its prefix used to default to `default`, so without `--prefix` it also lists the letters there.
-pub(super) fn failed(list: &ListOptions, console: &Console) -> Result<(), CliError> {
-    let options = &list.target;
-    let read = |client: &Client| -> Result<Vec<_>, CliError> {
-        let letters = client.dead_letters(&DeadLetterFilter::all(), list.limit).map_err(read_error)?;
-        Ok(letters.into_iter().map(|letter| (letter, client.queue_name().to_owned())).collect())
-    };
-    let read_old = || {
-        read(
-            &builder(&options.target)?
-                .queue(Queue::new("default", options.queue()))
-                .connect()
-                .map_err(usage)?,
-        )
-    };
-    let own = Target::open(options)?.client;
-    let mut found =
-        if options.prefix.is_none() && !options.is_default_queue() { read_old()? } else { read(&own)? };
-    if options.is_default_queue()
-        && let Some(left) = own.legacy_queue().map_err(read_error)?.filter(|left| left.dead_letters > 0)
-    {
-        found.extend(read_old()?.into_iter().take(left.dead_letters.try_into().unwrap_or(usize::MAX)));
-        found.sort_by_key(|(letter, _)| std::cmp::Reverse(letter.failed_at));
-        found.truncate(list.limit as usize);
-    }
-    let lines = found
-        .iter()
-        .flat_map(|(letter, queue)| dead_letter::lines(letter, queue, options.format, console))
-        .collect();
-    console.print(or_empty_notice(lines, list, || "no dead letters".to_owned()))
 }
 
 /// The lines that follow a command's text output: what is left, and then the next step.

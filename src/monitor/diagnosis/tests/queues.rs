@@ -20,7 +20,6 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// An empty queue with one worker.
 pub(super) fn idle() -> QueueSnapshot {
-    #[allow(deprecated)]
     let stats = Stats {
         queue: "queue".to_owned(),
         is_paused: false,
@@ -42,7 +41,6 @@ pub(super) fn idle() -> QueueSnapshot {
         delayed: 0,
         next_due: None,
         dead_letters: 0,
-        dead: 0,
         last_dead_letter: None,
         instances: 1,
         workers: 1,

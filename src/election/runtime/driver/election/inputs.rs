@@ -262,7 +262,7 @@ impl Election {
             _ => false,
         };
         if is_new {
-            self.shared.update_status(|status| status.counters.count_notification());
+            self.shared.update_status(|status| status.counters.notifications += 1);
         }
     }
 
