@@ -91,9 +91,7 @@ pub(crate) use {
 ///
 /// The macros call this at compile time. Code that moves to another folder therefore builds only once its target is named here.
 pub(crate) const fn target_of(module: &'static str) -> &'static str {
-    if is_within(module, RUNTIME) || is_within(module, WORKER) {
-        fixed_target(module)
-    } else if is_within(module, "taskrunner::election") || is_within(module, "taskrunner::runner") {
+    if is_within(module, "taskrunner::election") || is_within(module, "taskrunner::runner") {
         module
     } else if is_within(module, "taskrunner::redis")
         || is_within(module, "taskrunner::records")
@@ -102,60 +100,10 @@ pub(crate) const fn target_of(module: &'static str) -> &'static str {
         // It exports `RedisStore`, `groups` and `once_per`.
         "taskrunner::election"
     } else if is_within(module, "taskrunner::monitor::metrics") {
-        "taskrunner::runner::task_runner::server_metrics"
+        "taskrunner::runner"
     } else {
         panic!("this module has no log target; give it one in log::target_of")
     }
-}
-
-const RUNTIME: &str = "taskrunner::election::runtime";
-const WORKER: &str = "taskrunner::runner::worker";
-
-/// A folder, a module within it that logs, and that module's target. A released target stays when its code moves.
-const FIXED_TARGETS: &[(&str, &str, &str)] = &[
-    (RUNTIME, "callbacks::channels", "taskrunner::election::runtime::channels"),
-    (RUNTIME, "callbacks::queue", "taskrunner::election::runtime::calls"),
-    (RUNTIME, "driver::event_loop", "taskrunner::election::runtime::driver"),
-    (RUNTIME, "driver::election", "taskrunner::election::runtime::election"),
-    (RUNTIME, "driver::election::effects", "taskrunner::election::runtime::election"),
-    (RUNTIME, "driver::listener", "taskrunner::election::runtime::listener"),
-    (RUNTIME, "handle", "taskrunner::election::runtime::handle"),
-    (RUNTIME, "settings", "taskrunner::election::runtime::settings"),
-    (RUNTIME, "stop", "taskrunner::election::runtime::stop"),
-    (RUNTIME, "warnings", "taskrunner::election::runtime::warnings"),
-    (WORKER, "intake::reader", "taskrunner::runner::worker::fetch"),
-    (WORKER, "intake::state", "taskrunner::runner::worker::queue"),
-    (WORKER, "holding::heartbeat", "taskrunner::runner::worker::heartbeat"),
-    (WORKER, "holding::returns", "taskrunner::runner::worker::returns"),
-    (WORKER, "running::admission", "taskrunner::runner::worker::admission"),
-    (WORKER, "running::bulk_admission", "taskrunner::runner::worker::admission"),
-    (WORKER, "running::crashes", "taskrunner::runner::worker::crashes"),
-    (WORKER, "running::expiry", "taskrunner::runner::worker::expiry"),
-    (WORKER, "running::handler", "taskrunner::runner::worker::handler"),
-    (WORKER, "running::failure", "taskrunner::runner::worker::process::failure"),
-    (WORKER, "running::late", "taskrunner::runner::worker::process::failure"),
-    (WORKER, "running::settle", "taskrunner::runner::worker::process::settle"),
-    (WORKER, "settling::operation", "taskrunner::runner::worker::settler::operation"),
-    (WORKER, "upkeep", "taskrunner::runner::worker::keeper"),
-    (WORKER, "upkeep::capacity", "taskrunner::runner::worker::keeper"),
-    (WORKER, "upkeep::leader_check", "taskrunner::runner::worker::leader_check"),
-    (WORKER, "upkeep::poll", "taskrunner::runner::worker::poll"),
-];
-
-const fn fixed_target(module: &str) -> &'static str {
-    let mut row = 0;
-    while row < FIXED_TARGETS.len() {
-        let (folder, listed, target) = FIXED_TARGETS[row];
-        let path_begins_at = folder.len() + "::".len();
-        if module.len() == path_begins_at + listed.len()
-            && is_within(module, folder)
-            && is_within(module.split_at(path_begins_at).1, listed)
-        {
-            return target;
-        }
-        row += 1;
-    }
-    panic!("this module has no log target; give it one in log::FIXED_TARGETS")
 }
 
 const fn is_within(module: &str, parent: &str) -> bool {
@@ -311,49 +259,6 @@ impl<K: Eq + Hash> WarningLimit<K> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_runtime_keeps_its_released_targets() {
-        // When code moves, only the first column changes.
-        let released = [
-            ("callbacks::queue", "calls"),
-            ("driver::event_loop", "driver"),
-            ("driver::election", "election"),
-            ("driver::election::effects", "election"),
-            ("driver::listener", "listener"),
-            ("handle", "handle"),
-            ("settings", "settings"),
-            ("stop", "stop"),
-            ("warnings", "warnings"),
-        ];
-        for (module, target) in released {
-            assert_eq!(target_of(format!("{RUNTIME}::{module}").leak()), format!("{RUNTIME}::{target}"));
-        }
-    }
-
-    #[test]
-    fn the_worker_keeps_its_released_targets() {
-        // When code moves, only the first column changes.
-        let released = [
-            ("intake::reader", "fetch"),
-            ("intake::state", "queue"),
-            ("holding::heartbeat", "heartbeat"),
-            ("holding::returns", "returns"),
-            ("running::admission", "admission"),
-            ("running::crashes", "crashes"),
-            ("running::expiry", "expiry"),
-            ("running::handler", "handler"),
-            ("running::failure", "process::failure"),
-            ("running::settle", "process::settle"),
-            ("settling::operation", "settler::operation"),
-            ("upkeep", "keeper"),
-            ("upkeep::leader_check", "leader_check"),
-            ("upkeep::poll", "poll"),
-        ];
-        for (module, target) in released {
-            assert_eq!(target_of(format!("{WORKER}::{module}").leak()), format!("{WORKER}::{target}"));
-        }
-    }
 
     #[test]
     fn an_error_that_repeats_itself_is_a_warning_once_a_minute_and_a_new_one_at_once() {

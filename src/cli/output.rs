@@ -4,7 +4,6 @@ pub(super) mod crontab;
 pub(super) mod group_status;
 mod json;
 mod layout;
-pub(super) mod log_targets;
 pub(super) mod secrets;
 mod time;
 
@@ -29,6 +28,9 @@ use crate::election::{Error, ErrorKind};
 pub(crate) use json::JsonObject;
 pub(crate) use layout::Layout;
 pub(crate) use time::{time_of_day, utc_time};
+
+/// The log target of scheduled runs, which the guide names. All other messages have their module's path.
+pub(crate) const RUNS_TARGET: &str = "taskrunner::runs";
 
 static IS_FULL_LOG: AtomicBool = AtomicBool::new(false);
 
@@ -113,7 +115,7 @@ pub(crate) fn start_log(level: &str) {
 /// For a process that stays up. At the level info, it keeps a *full log*: each scheduled run has its lines, and all
 /// messages have the log's format. Otherwise they keep the format that scripts know.
 pub(crate) fn allow_full_log() {
-    IS_FULL_LOG.store(log::log_enabled!(target: log_targets::RUNS, Level::Info), Ordering::Relaxed);
+    IS_FULL_LOG.store(log::log_enabled!(target: RUNS_TARGET, Level::Info), Ordering::Relaxed);
 }
 
 pub(crate) fn is_full_log() -> bool {
@@ -217,7 +219,7 @@ pub(crate) fn report_repeated(kind: &str, message: &str) -> bool {
         LazyLock::new(|| Mutex::new(WarningLimit::new(Duration::from_secs(60))));
     let unprinted = locked(&ERRORS).count(kind.to_owned(), Instant::now());
     match unprinted {
-        None => log::debug!(target: log_targets::OUTPUT, "{message}"),
+        None => log::debug!("{message}"),
         Some(0) => report(message),
         Some(count) => report(&format!("{message}; {count} more errors since the last warning")),
     }

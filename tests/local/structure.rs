@@ -39,14 +39,8 @@ const IO_AND_CLOCKS: [&str; 15] = [
 ];
 
 /// The layers of `election`, from the lowest to the highest.
-const ELECTION_LAYERS: [&[&str]; 7] = [
-    &["model"],
-    &["rules"],
-    &["store"],
-    &["leadership"],
-    &["runtime"],
-    &["elector", "shards"],
-];
+const ELECTION_LAYERS: [&[&str]; 7] =
+    [&["model"], &["rules"], &["store"], &["leadership"], &["runtime"], &["elector", "shards"]];
 
 /// Each part of `election::runtime`, and what it may import from the other parts.
 const RUNTIME_IMPORTS: [(&str, &[&str]); 3] =

@@ -6,7 +6,7 @@ use clap::{ArgGroup, ValueEnum};
 
 use super::values::{duration, retries, retry_delay, shell_mistake, with_hint};
 use crate::cli::output::secrets::is_secret;
-use crate::cli::output::{CliError, log_targets, usage};
+use crate::cli::output::{CliError, usage};
 use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule, time_zone};
 
@@ -97,7 +97,7 @@ impl ScheduleOptions {
             usage(with_hint(format!("{option}: {error}"), hint))
         })?;
         if let Some(warning) = warning.or_else(|| zone_warning(&schedule, self.zone.trim())) {
-            log::warn!(target: log_targets::ARGS_SCHEDULE, "{option}: {warning}");
+            log::warn!("{option}: {warning}");
         }
         let missed = self.missed.into();
         let Self { max_late, retries, retry_delay, .. } = *self;

@@ -5,7 +5,6 @@ use std::time::Duration;
 use clap::{ArgMatches, Command};
 
 use super::values::joins_numbers;
-use crate::cli::output::log_targets;
 use crate::cli::output::secrets::{self, MASK};
 use crate::runner::model::Cutoff;
 
@@ -30,7 +29,7 @@ pub(crate) fn review(command: &Command, matches: &ArgMatches) {
             } else if secrets::is_secret(&value) && !option.starts_with("--tls") {
                 // The TLS options are left out because reading the file fails with a better message.
                 secrets::hide(&value);
-                log::warn!(target: log_targets::ARGS_WARNINGS,
+                log::warn!(
                     "{option} seems to contain a password or key, so it is shown as {MASK}; \
                      a Redis URL belongs in REDIS_URL or --redis"
                 );
@@ -43,15 +42,15 @@ fn review_duration(option: &str, text: &str, duration: Duration) {
     // No other unit has an upper-case letter.
     if text.contains('M') {
         let (minutes, months) = (text.replace('M', "m"), text.replace('M', "months"));
-        log::warn!(target: log_targets::ARGS_WARNINGS,
+        log::warn!(
             "{option} {text}: M means months; write {minutes} for minutes, or {months} if you mean months"
         );
     }
     if joins_numbers(text) {
         let joined = String::from_iter(text.split_whitespace());
-        log::warn!(target: log_targets::ARGS_WARNINGS, "{option} {text} is read as {joined}; give each number a unit");
+        log::warn!("{option} {text} is read as {joined}; give each number a unit");
     }
     if option == "--once-per" && duration.is_zero() {
-        log::warn!(target: log_targets::ARGS_WARNINGS, "--once-per is zero, so every machine may run the command; set it to the job's interval");
+        log::warn!("--once-per is zero, so every machine may run the command; set it to the job's interval");
     }
 }

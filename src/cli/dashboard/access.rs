@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::error::PageError;
 use super::recent::{Recent, random_token, same_secret};
 use crate::cli::http::Request;
-use crate::cli::output::log_targets;
 
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 const MAX_SESSIONS: usize = 1000;
@@ -84,7 +83,7 @@ impl Access {
             return Ok(());
         }
         self.wrong_guesses.add(());
-        log::warn!(target: log_targets::DASHBOARD_ACCESS, "refused a wrong dashboard password");
+        log::warn!("refused a wrong dashboard password");
         Err(PageError::new("401 Unauthorized", "Wrong password", "Try again."))
     }
 

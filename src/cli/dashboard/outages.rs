@@ -7,7 +7,6 @@ use super::error::PageError;
 use super::recent::Recent;
 use super::text;
 use crate::base::{Instant, locked};
-use crate::cli::output::log_targets;
 
 pub(crate) struct Outages {
     since: Mutex<Option<Instant>>,
@@ -27,7 +26,7 @@ impl Outages {
             && self.logged.get(error.title).is_none()
         {
             self.logged.insert(error.title, ());
-            log::warn!(target: log_targets::DASHBOARD_OUTAGES, "{}: {}", error.title, error.detail);
+            log::warn!("{}: {}", error.title, error.detail);
         }
         let mut since = locked(&self.since);
         match &mut result {

@@ -13,7 +13,6 @@ use super::recent::{Recent, random_token};
 use super::search::Searches;
 use super::source::Source;
 use crate::cli::http::{Reply, Request, Response};
-use crate::cli::output::log_targets;
 use crate::election::RedisStore;
 
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
@@ -176,7 +175,7 @@ impl Site {
                 Err(error) => (log::Level::Warn, Notice::failure(&error)),
             };
             // A search can have personal data.
-            log::log!(target: log_targets::DASHBOARD_ROUTES, level, "dashboard action {}: {}", link.without("back").without("q"), notice.text);
+            log::log!(level, "dashboard action {}: {}", link.without("back").without("q"), notice.text);
             site.notices.insert(&key, notice);
             Response::redirect(&back)
         });

@@ -8,7 +8,7 @@ use super::job_metrics::JobMetrics;
 use super::message::{Request, Response};
 use super::server::{HttpServer, Reply};
 use crate::base::{millis, unix_us};
-use crate::cli::output::{CliError, JsonObject, io_error, log_targets};
+use crate::cli::output::{CliError, JsonObject, io_error};
 use crate::election::{Elector, Error, Role, Shards};
 use crate::jobs::RunLog;
 
@@ -22,7 +22,7 @@ impl BoundAddress {
         let bind = || {
             let listener = TcpListener::bind(address)?;
             if address.ends_with(":0") {
-                log::warn!(target: log_targets::HTTP_INSTANCE, "--http: port 0 picks any free port; listening on {}", listener.local_addr()?);
+                log::warn!("--http: port 0 picks any free port; listening on {}", listener.local_addr()?);
             }
             Ok(Self { listener })
         };

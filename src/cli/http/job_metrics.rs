@@ -6,7 +6,6 @@ use std::time::Duration;
 use std::{io, thread};
 
 use crate::base::{locked, named_thread};
-use crate::cli::output::log_targets;
 use crate::election::{Error, Shards, join_metrics};
 use crate::jobs::RunLog;
 
@@ -79,7 +78,7 @@ fn refresh(
             }
             Err(error) => {
                 // The election already warns about this server.
-                log::debug!(target: log_targets::HTTP_JOB_METRICS, "{error}");
+                log::debug!("{error}");
                 REFRESH_INTERVAL
             }
         };

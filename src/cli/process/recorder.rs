@@ -8,7 +8,7 @@ use crossbeam_channel::{RecvTimeoutError, bounded};
 
 use super::signals::Signals;
 use crate::base::{Backoff, Instant, named_thread};
-use crate::cli::output::{log_targets, report_repeated};
+use crate::cli::output::{RUNS_TARGET, report_repeated};
 use crate::election::{Error, ErrorKind, Leadership};
 use crate::jobs::RunLog;
 use crate::jobs::planner::RunResult;
@@ -83,7 +83,7 @@ impl RunRecorder {
             && self.leadership.is_valid()
             && signals.stop_within(FINISH_PAUSE).is_none()
         {
-            log::debug!(target: log_targets::RUNS, "trying again to record the result: {error}");
+            log::debug!(target: RUNS_TARGET, "trying again to record the result: {error}");
             self.error = self.catch_up().err();
         }
     }

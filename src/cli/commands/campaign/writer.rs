@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use crossbeam_channel::select;
 
-use crate::cli::output::log_targets;
 use crate::election::Leadership;
 
 /// How long after its check each write goes out, as if the leader worked in between.
@@ -33,7 +32,7 @@ pub(crate) fn run(leadership: &Leadership, path: &Path) {
                 && !has_warned
             {
                 has_warned = true;
-                log::warn!(target: log_targets::WRITER, "--write-token: cannot write to the Unix datagram socket {path:?}: {error}");
+                log::warn!("--write-token: cannot write to the Unix datagram socket {path:?}: {error}");
             }
         }
     }

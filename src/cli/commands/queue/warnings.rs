@@ -3,7 +3,6 @@
 use std::time::{Duration, SystemTime};
 
 use crate::cli::args::queue::{DeadCommand, DeadLetterOptions, QueueCommand};
-use crate::cli::output::log_targets;
 use crate::runner::model::Cutoff::{Age, Time};
 
 pub(super) fn review(command: &QueueCommand) {
@@ -12,7 +11,7 @@ pub(super) fn review(command: &QueueCommand) {
         QueueCommand::List(options) => {
             review_names("--task", &options.task);
             if options.search.as_ref().is_some_and(|text| text.trim().is_empty()) {
-                log::warn!(target: log_targets::QUEUE_WARNINGS, "--search is empty, so every task matches");
+                log::warn!("--search is empty, so every task matches");
             }
         }
         QueueCommand::Show(options) => review_names("the id", [&options.id]),
@@ -45,15 +44,15 @@ fn review_selection(which: &DeadLetterOptions) {
         }
         _ => return,
     };
-    log::warn!(target: log_targets::QUEUE_WARNINGS, "{warning}");
+    log::warn!("{warning}");
 }
 
 fn review_names<'a>(option: &str, names: impl IntoIterator<Item = &'a String>) {
     for name in names {
         if name.is_empty() {
-            log::warn!(target: log_targets::QUEUE_WARNINGS, "{option} is empty; it is not treated as a wildcard");
+            log::warn!("{option} is empty; it is not treated as a wildcard");
         } else if name.trim().trim_matches(['"', '\'']) != name {
-            log::warn!(target: log_targets::QUEUE_WARNINGS,
+            log::warn!(
                 "{option} {name:?} starts or ends with whitespace or a quote, which is matched literally"
             );
         }

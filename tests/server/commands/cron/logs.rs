@@ -151,7 +151,7 @@ fn the_end_of_an_outage_has_a_line_only_if_its_start_had_one() {
     let job = JobFixture::new(Mode::Run, "", "true");
     let proxy = Proxy::to(&job.fleet.server);
     let mut command = job.command("first", &["--ttl", "1h"]);
-    command.env("RUST_LOG", "taskrunner::runs=info,taskrunner::output=debug");
+    command.env("RUST_LOG", "taskrunner::runs=info,taskrunner::cli::output=debug");
     let machine = Process::capture(command.env("REDIS_URL", proxy.url()));
     job.fleet.wait_for_leader(job.group, "first");
     let count = |text: &str| machine.stderr().matches(text).count();

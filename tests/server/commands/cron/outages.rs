@@ -115,8 +115,9 @@ fn jobs_that_end_during_an_outage_share_one_warning_and_record_their_results_aft
     fleet.write("crontab", &String::from_iter((0..8).map(line)));
     let proxy = Proxy::to(&fleet.server);
     let mut command = fleet.command(&["cron", "--group", "shop", "--ttl", "1h", "crontab"]);
-    let machine =
-        Process::capture(command.env("REDIS_URL", proxy.url()).env("RUST_LOG", "taskrunner::output=debug"));
+    let machine = Process::capture(
+        command.env("REDIS_URL", proxy.url()).env("RUST_LOG", "taskrunner::cli::output=debug"),
+    );
     let groups = Vec::from_iter((0..8).map(|job| format!("shop/{job}")));
     for group in &groups {
         fleet.wait_for_leader(group, "");
@@ -164,7 +165,7 @@ fn jobs_that_the_system_refuses_to_start_share_one_warning_and_record_the_reason
     let script = "ulimit -S -s 8192; exec \"$0\" cron --group shop --commands-differ crontab";
     let mut command = Command::new("sh");
     command.args(["-c", script, env!("CARGO_BIN_EXE_taskrunner")]).current_dir(&fleet.dir);
-    command.env("REDIS_URL", fleet.server.url()).env("RUST_LOG", "taskrunner::output=debug");
+    command.env("REDIS_URL", fleet.server.url()).env("RUST_LOG", "taskrunner::cli::output=debug");
     let machine = Process::capture(&mut command);
 
     let warnings = wait_for_errors(&machine, "running the command failed", 8);
