@@ -3,7 +3,7 @@
 //! The leader reads all of them only when their definitions have changed. In between it remembers when each is due.
 //!
 //! To *reconcile* is to apply the instances' declarations to the schedules in Redis. A schedule that no live instance declares
-//! is *retired*. Release 4f39bc6 bypasses the declarations and writes the schedules directly.
+//! is *retired*.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Duration;
@@ -19,8 +19,6 @@ use crate::runner::store::{ChoreError, SCHEDULES_PER_CALL};
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// The shortest time between two checks of the declarations, which cost the server several times as much as a read.
 const RECONCILE_PAUSE: Duration = Duration::from_millis(250);
-/// How many schedules a look reads besides those that are due, since release 4f39bc6 changes them without notice.
-const SPOT_CHECKS: usize = 20;
 /// How long a retired schedule keeps its state.
 pub(crate) const KEPT_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 /// For how long, in ms, a leader removes none: after a long pause of the whole group, instances first have to declare theirs.
@@ -39,10 +37,6 @@ pub(crate) struct DeclaredTimetable {
     put_off_until: Option<Instant>,
     /// When the declarations were last applied, in Unix µs, if the definitions stay as they are until the next time.
     applied_at: Option<u64>,
-    /// An older release has declared a schedule since then.
-    is_overwritten: bool,
-    /// The position in the timetable at which the spot checks for such writes go on.
-    next_spot_check: usize,
     /// The version at which all schedules were last read.
     read_as_of: Option<DefinitionsVersion>,
     /// The bytes of the longest message at that version.
@@ -80,21 +74,16 @@ impl DeclaredTimetable {
             return Ok(());
         }
 
-        let found = term.session.schedules().reconcile(&term.fence, self.is_overwritten)?;
+        let found = term.session.schedules().reconcile(&term.fence)?;
         self.applied_at = found.applied_at;
         self.has_stored = found.has_stored;
-        self.is_overwritten = false;
         self.reconciled_at = Some(Instant::now());
         Ok(())
     }
 
     /// The time until the declarations need a check.
     pub(super) fn until_reconciling(&self, now: Instant) -> Duration {
-        match self.put_off_until {
-            Some(due_at) => due_at.saturating_duration_since(now),
-            None if self.is_overwritten => RECONCILE_PAUSE,
-            None => Duration::MAX,
-        }
+        self.put_off_until.map_or(Duration::MAX, |due_at| due_at.saturating_duration_since(now))
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -110,10 +99,7 @@ impl DeclaredTimetable {
         on_removed: impl Fn(&str),
     ) -> Result<u64, ChoreError> {
         let schedules = self.read_due(term, now)?;
-        // If an older release has written a schedule directly, only a reconciliation takes that into account.
-        self.is_overwritten |= schedules.iter().any(|schedule| self.is_declared_directly(schedule));
-
-        for (schedule, next_look) in planner.run(term, &schedules, |_| true, now)? {
+        for (schedule, next_look) in planner.run(term, &schedules, now)? {
             match next_look {
                 NextLook::Due(at) | NextLook::AwaitsLock(at) => self.look_again(schedule, at),
                 NextLook::Changed => self.look_again(schedule, AT_ONCE),
@@ -125,13 +111,8 @@ impl DeclaredTimetable {
         Ok(self.timetable.values().copied().min().unwrap_or(u64::MAX))
     }
 
-    /// Whether an older release has written this schedule since the declarations were last applied.
-    fn is_declared_directly(&self, schedule: &ScheduleRecord) -> bool {
-        !schedule.is_retired && self.applied_at.is_some_and(|micros| schedule.declared_at > micros / 1000)
-    }
-
     /// Reads the schedules that need a look at this time: all of them if their definitions may have changed.
-    /// Otherwise those that are due or were resumed, and a few spot checks. `now` is the server's time in Unix ms.
+    /// Otherwise those that are due or were resumed. `now` is the server's time in Unix ms.
     ///
     /// Each one that it returns is `AT_ONCE` in the timetable, until the caller has looked at it and sets its next time.
     fn read_due(&mut self, term: &mut LeaderTerm<'_>, now: u64) -> Result<Vec<ScheduleRecord>, Error> {
@@ -153,7 +134,6 @@ impl DeclaredTimetable {
         for resumed in self.paused.extract_if(|name| !still_paused.contains(name)) {
             self.timetable.insert(resumed, AT_ONCE);
         }
-        self.add_spot_checks();
 
         let due = self.timetable.iter().filter(|(_, at)| **at <= now).map(|(name, _)| name.as_str());
         let schedules = store.read_many(&Vec::from_iter(due), self.longest_message)?;
@@ -161,17 +141,6 @@ impl DeclaredTimetable {
         self.timetable.retain(|_, at| *at > now);
         self.timetable.extend(schedules.iter().map(|schedule| (schedule.name.clone(), AT_ONCE)));
         Ok(schedules)
-    }
-
-    /// Makes the next few schedules due for a look, so that in time all are read.
-    fn add_spot_checks(&mut self) {
-        if self.next_spot_check >= self.timetable.len() {
-            self.next_spot_check = 0;
-        }
-        for look_at in self.timetable.values_mut().skip(self.next_spot_check).take(SPOT_CHECKS) {
-            *look_at = AT_ONCE;
-        }
-        self.next_spot_check += SPOT_CHECKS;
     }
 
     /// Notes that a schedule is paused or retired. [`remove_expired`](Self::remove_expired) sets a retired one's next look.

@@ -26,9 +26,8 @@ pub(crate) struct SchedulePlanner {
     pub(crate) leads_since: Option<u64>,
     /// The server's time in Unix ms at the first look that could add tasks.
     ready_at: Option<u64>,
-    /// What was due before `leads_since` was missed, except within these periods. They are read on first use, for
-    /// declared and for stored schedules.
-    led_periods: [Option<Vec<LedPeriod>>; 2],
+    /// What was due before `leads_since` was missed, except within these periods. They are read on first use.
+    led_periods: Option<Vec<LedPeriod>>,
     /// The unique schedules that are running their missed occurrences one by one, by their [`identity`].
     catching_up: HashMap<(bool, String), CatchUp>,
     /// The names of the stored schedules that were logged as overridden.
@@ -72,30 +71,24 @@ pub(super) struct PlannedStep<'a> {
 
 impl SchedulePlanner {
     /// Adds the due tasks of these schedules, which are all of one kind. `now` is the server's time in Unix ms.
-    ///
-    /// `was_run_by` says whether the leader with this token ran schedules of that kind. If not, its term was a time without a leader.
     pub(super) fn run<'a>(
         &mut self,
         term: &mut LeaderTerm<'_>,
         schedules: &'a [ScheduleRecord],
-        was_run_by: impl Fn(&str) -> bool,
         now: u64,
     ) -> Result<NextLooks<'a>, ChoreError> {
         let leads_since = *self.leads_since.get_or_insert(now);
-        if let Some(first) = schedules.first()
-            && let led_periods @ None = &mut self.led_periods[usize::from(first.is_stored)]
-        {
+        if self.led_periods.is_none() && !schedules.is_empty() {
             let started_at = now.saturating_sub(millis(term.chores.started_at.elapsed()));
-            *led_periods =
-                match term.session.schedules().led_periods(&term.fence, started_at, now, was_run_by) {
-                    Ok(periods) => Some(periods),
-                    Err(error) if now < leads_since + AWAITS_TERMS_FOR => return Err(error.into()),
-                    // On a cluster the terms can be on another node, which must not stop the schedules.
-                    Err(error) => {
-                        term.chores.callbacks.report(error);
-                        Some(Vec::new())
-                    }
-                };
+            self.led_periods = match term.session.schedules().led_periods(&term.fence, started_at, now) {
+                Ok(periods) => Some(periods),
+                Err(error) if now < leads_since + AWAITS_TERMS_FOR => return Err(error.into()),
+                // On a cluster the terms can be on another node, which must not stop the schedules.
+                Err(error) => {
+                    term.chores.callbacks.report(error);
+                    Some(Vec::new())
+                }
+            };
         }
         self.ready_at.get_or_insert(now);
         self.run_schedules(term, schedules, leads_since, now)
@@ -203,7 +196,7 @@ impl SchedulePlanner {
         if next <= Missed::until(0, now) {
             return None;
         }
-        self.led_periods[usize::from(schedule.is_stored)]
+        self.led_periods
             .iter()
             .flatten()
             .copied()
@@ -319,7 +312,7 @@ impl SchedulePlanner {
         let Err(error) = term.session.check_memory() else { return Ok(()) };
         if error.is_out_of_memory() {
             self.leads_since = Some(now);
-            self.led_periods.fill(Some(Vec::new()));
+            self.led_periods = Some(Vec::new());
             if let Err(error) = term.session.schedules().note_full(&term.fence, now) {
                 term.chores.report_unless_exiting(error);
             }

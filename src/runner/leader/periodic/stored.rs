@@ -49,8 +49,7 @@ fn run_due(term: &mut LeaderTerm<'_>, planner: &mut SchedulePlanner, now: u64) -
     let began = Instant::now();
     loop {
         let due = term.session.schedules().read_stored_due(now)?;
-        let was_run_by = |token: &str| due.leaders.iter().any(|leader| leader == token);
-        if !was_run_by(&term.fence.token) {
+        if !due.leaders.contains(&term.fence.token) {
             term.session.schedules().note_stored_leader(&term.fence)?;
         }
         if due.schedules.is_empty() {
@@ -58,7 +57,7 @@ fn run_due(term: &mut LeaderTerm<'_>, planner: &mut SchedulePlanner, now: u64) -
         }
 
         let mut postponed = Vec::new();
-        for (schedule, next_look) in planner.run(term, &due.schedules, was_run_by, now)? {
+        for (schedule, next_look) in planner.run(term, &due.schedules, now)? {
             let score = match next_look {
                 // The script that has advanced or changed it has also set its score.
                 NextLook::Due(_) | NextLook::Changed => continue,

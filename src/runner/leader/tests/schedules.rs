@@ -54,7 +54,7 @@ fn a_declaration_counts_while_its_instance_has_a_valid_record_and_is_forgotten_l
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
     let mut timing = || {
-        leader.with(|term| term.session.schedules().reconcile(&term.fence, false)).expect("an answer");
+        leader.with(|term| term.session.schedules().reconcile(&term.fence)).expect("an answer");
         let schedules =
             leader.chores.store.session(&mut leader.connection).schedules().read_all().expect("an answer");
         assert!(!schedules[0].is_retired);
@@ -201,12 +201,18 @@ fn a_unique_periodic_task_is_left_out_while_another_one_has_not_ended_and_that_i
         let mut leader = Leader::new(&server).holds(&server);
         let message =
             r#"{"unique":true,"unique_for":60,"unique_key":"unique:a","task_name":"unique","payload":"a"}"#;
-        let now = server_ms(&server).to_string();
-        server.command(&["HSET", INSTANCES, "released", &format!("{now} 1 host")]);
-        let fields =
-            ["timing:name", "every 10s", "message:name", message, "declared:name", &now, "done:name"];
+        declare_in(&server, is_cluster, "every 10s", "unique", true);
         let mut run = || {
-            server.command(&[&["HSET", key], &fields[..], &["1000"]].concat());
+            server.command(&[
+                "HSET",
+                key,
+                "message:name",
+                message,
+                "missed:name",
+                "once",
+                "done:name",
+                "1000",
+            ]);
             let run = |term: &mut LeaderTerm<'_>| PeriodicScheduler::default().run(term);
             leader.with_term(is_cluster, run).expect("it leads");
             let told = leader.events.try_iter().map(|event| match event {
@@ -261,18 +267,6 @@ fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
         ["hgetall", "hset", "hget", "hmget"].map(|command| server.admin().calls(command))
     };
     assert_eq!((traffic(200), traffic(1)[0]), (traffic(1), 2));
-}
-
-#[test]
-#[ignore = "needs a server"]
-fn a_schedule_that_release_9215a0f_has_retired_meanwhile_is_revived() {
-    let server = Server::start();
-    declare(&server, "every 10s", "plain", true);
-    server.command(&["HDEL", SCHEDULES, "declared:name"]);
-    server.command(&["HSET", SCHEDULES, "retired:name", "1000"]);
-    server.command(&["PEXPIRE", DECLARATIONS, "86400000"]);
-    declare(&server, "every 10s", "plain", false);
-    assert_eq!(server.command(&["HEXISTS", SCHEDULES, "retired:name"]).int(), 0);
 }
 
 #[test]
@@ -448,25 +442,20 @@ fn an_occurrence_is_missed_after_a_crash_or_between_terms_but_not_in_a_term_that
 
 #[test]
 #[ignore = "needs a server"]
-fn a_stored_schedule_inherits_occurrences_only_from_a_leader_that_ran_stored_ones() {
-    // The last term has the token 0.
-    let cases: [(_, &[u64]); 2] = [("0", &[2, 3, 6]), ("", &[])];
-    for (leaders, expected) in cases {
-        let mut succession = Succession::new("stopped", "skip");
-        let server = &succession.server;
-        let keys = &succession.leader.chores.store.keys;
-        let hash = keys.stored_schedules();
-        server.command(&["RENAME", SCHEDULES, &hash]);
-        server.command(&["DEL", DECLARATIONS]);
-        server.command(&["HSET", SCHEDULES, "stored", "1"]);
-        server.command(&["HSET", &hash, "leaders", leaders]);
-        server.command(&["ZADD", &keys.stored_due(), "0", "name"]);
-        succession.scheduler.declared.reconciled_at = None;
+fn a_leader_inherits_the_occurrences_of_a_stored_schedule_and_notes_its_token() {
+    let mut succession = Succession::new("stopped", "skip");
+    let server = &succession.server;
+    let keys = &succession.leader.chores.store.keys;
+    let hash = keys.stored_schedules();
+    server.command(&["RENAME", SCHEDULES, &hash]);
+    server.command(&["DEL", DECLARATIONS]);
+    server.command(&["HSET", SCHEDULES, "stored", "1"]);
+    server.command(&["ZADD", &keys.stored_due(), "0", "name"]);
+    succession.scheduler.declared.reconciled_at = None;
 
-        assert_eq!(succession.dispatched(), expected);
-        let noted = format!("{} {leaders}", succession.leader.leadership.token());
-        assert_eq!(succession.server.command(&["HGET", &hash, "leaders"]).text(), noted.trim());
-    }
+    assert_eq!(succession.dispatched(), [2, 3, 6]);
+    let token = succession.leader.leadership.token().to_string();
+    assert_eq!(succession.server.command(&["HGET", &hash, "leaders"]).text(), token);
 }
 
 #[test]

@@ -3,9 +3,7 @@
 --
 --   instance:<id>     `<started at> <last declared at> <the SHA-1 of its set, or 'stopped'>`, with times in Unix ms
 --   set:<SHA-1>       a set as JSON: `{name: definition}`
---   written:<name>    `<the SHA-1 of the definition> <the schedule's field 'declared'>`, as declare.lua last left them.
---                     A difference reveals a write by release 4f39bc6, which declares anonymously.
---   anonymous:<name>  that release's latest declaration, as JSON: its `definition`, `since` when, and when it was last `seen`
+--   written:<name>    marks a schedule that exists, retired or not. `pack_written` has its value.
 --   applied:          a note on when the declarations were last applied, as JSON:
 --                       at       that time in Unix µs
 --                       ranking  the SHA-1s of the sets that counted, the winning one first
@@ -20,9 +18,8 @@ local STOPPED = 'stopped'
 
 -- Every instance declares once a minute, so a live one's declaration is at most this old.
 local RECENT_MS = 75000
--- For how long the hash outlasts a write. Release 9215a0f sets less, which shows that it has written last.
+-- For how long the hash outlasts a write. 0.1.10 takes its fast path only while more than a day is left.
 local DECLARATIONS_LAST_MS = 90000000
-local DECLARATIONS_LAST_MS_IN_9215A0F = 86400000
 
 local function instance_field(id) return 'instance:' .. id end
 
@@ -68,13 +65,6 @@ local function decode_set_part(json, from, bytes)
   return decode_table('{' .. part .. '}') or {}, comma_at + 1
 end
 
--- Returns the definition that a schedule has in the draft of the schedules.
--- A missing field reads as empty, except the policy for missed runs, which reads as 'once'.
-local function definition_of(schedules, name)
-  local values = schedules.values
-  return {values.timing[name] or '', values.missed[name] or 'once', values.message[name] or ''}
-end
-
 -- Gives a schedule this definition in `schedules`, a draft that is saved later. If it is new or gets another timing, it starts
 -- afresh from `now`. Otherwise it keeps the occurrences that it has missed. Returns whether it starts afresh.
 local function put_definition(schedules, name, definition, now)
@@ -89,20 +79,9 @@ local function put_definition(schedules, name, definition, now)
   return restarts
 end
 
--- Returns the SHA-1 of a schedule's definition.
-local function digest_of(schedules, name)
-  local definition = definition_of(schedules, name)
-  return redis.sha1hex(table.concat(definition, '\n'))
-end
-
--- Returns the value of a field `written`.
-local function pack_written(digest, declared_at) return digest .. ' ' .. declared_at end
-
--- Returns the digest and the time in the value of a field `written`, or nil if it is missing or malformed.
-local function parse_written(value) return string.match(value or '', '^(%w+) (.*)$') end
-
--- Returns only the time in the value of a field `written`. It follows the 40 digits of the SHA-1 and a space.
-local function time_in_written(value) return string.sub(value, 42) end
+-- Returns the value of a field `written`: 40 unused digits, a space, and the schedule's field `declared` unless it is retired.
+-- Only 0.1.10 reads this value. It takes a schedule whose `declared` differs for one that another program has declared.
+local function pack_written(declared_at) return string.rep('0', 40) .. ' ' .. (declared_at or '') end
 
 -- Writes the changes in the drafts of both hashes, if there are any.
 local function save_drafts(schedules, declarations)
@@ -117,6 +96,6 @@ local function save_drafts(schedules, declarations)
 
   write_changes(schedules)
   write_changes(declarations)
-  -- After a downgrade, nothing else would delete the hash. The election reports it if PEXPIRE is not allowed.
+  -- Once the group is gone, nothing else would delete the hash. The election reports it if PEXPIRE is not allowed.
   redis.pcall('PEXPIRE', declarations.key, DECLARATIONS_LAST_MS)
 end

@@ -32,7 +32,7 @@ const PAUSE_FACTOR: u32 = 10;
 /// What the leader learns when it reconciles.
 pub(crate) struct Reconciliation {
     /// When the declarations were last applied, in Unix µs. The schedules' definitions stay the same for as long
-    /// as that time does. It is `None` if they may not, as while an older release writes them directly.
+    /// as that time does. It is `None` if they may not, as while the instance records cannot be read.
     pub(crate) applied_at: Option<u64>,
     /// The queue has stored schedules.
     pub(crate) has_stored: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Reconciliation {
 
 /// One call of `declare.lua`.
 struct Declaration<'a> {
-    /// `start`, `renew` or `withdraw`; or for the leader, `check` or `redo`.
+    /// `start`, `renew` or `withdraw`; or for the leader, `check`.
     action: &'a str,
     instance: &'a str,
     /// The instance's schedules as JSON. Empty unless it starts or renews.
@@ -94,14 +94,10 @@ impl ScheduleStore<'_> {
     }
 
     /// Makes the schedules match what the live instances declare. The script skips that while the declarations stay the
-    /// same, unless `is_forced`.
-    pub(crate) fn reconcile(
-        &mut self,
-        fence: &ChoreFence<'_>,
-        is_forced: bool,
-    ) -> Result<Reconciliation, Error> {
+    /// same.
+    pub(crate) fn reconcile(&mut self, fence: &ChoreFence<'_>) -> Result<Reconciliation, Error> {
         let declaration = Declaration {
-            action: if is_forced { "redo" } else { "check" },
+            action: "check",
             instance: fence.id.as_str(),
             schedules: "",
             instances: self.instances_unless_slow(fence),

@@ -1,15 +1,11 @@
 -- Records what an instance declares, and makes the schedules match the declarations of the live instances. Among several
 -- definitions of one name, that of the instance that started last wins. fields.lua and declarations.lua have the layouts.
 --
--- Release 4f39bc6 declares anonymously: it overwrites the definition when it starts, and sets `declared` every minute.
--- It also ignores a schedule without that field, so its leader does not run a retired schedule, and its instances can
--- revive one.
---
 -- Going through all schedules takes long. So the field `applied:` notes for which sets that was last done, and it is skipped
 -- while they stay the same.
 --
 -- KEYS: schedules, declarations, and the instance records unless this is a cluster.
--- ARGV: 'start', 'renew', 'withdraw', or for the leader 'check' or 'redo'; instance id; its set of schedules as JSON;
+-- ARGV: 'start', 'renew', 'withdraw', or for the leader 'check'; instance id; its set of schedules as JSON;
 -- channel; for how many ms an instance record is valid; on a cluster, the records as a JSON list (empty if unknown).
 -- Returns when the declarations were last applied, in Unix µs, or nil if that has to be done every time; and for the leader,
 -- whether there are stored schedules.
@@ -27,7 +23,7 @@
 local schedules, declarations, instances = new_draft(KEYS[1]), new_draft(KEYS[2]), KEYS[3]
 local action, caller, declared_json, channel = unpack(ARGV, 1, 4)
 local record_lasts, records_json = tonumber(ARGV[5]), ARGV[6]
-local is_leader = action == 'check' or action == 'redo'
+local is_leader = action == 'check'
 
 -- How long a declaration counts by itself, since the records may have been read before its instance started.
 local FRESH_MS = 5000
@@ -52,31 +48,24 @@ end
 
 -- Returns what the instance records say about the group:
 --   live                a table whose keys are the ids with a valid record, or nil if they are unknown
---   has_anonymous       whether any of those instances may declare anonymously
+--   is_known            whether `live` says who is alive and who is gone
 --   caller_reported_at  the time of the caller's record, if known
 local function read_group()
   local records = read_instance_records()
-  -- Without the records, an instance of the anonymous release cannot be ruled out.
-  if not records then return {has_anonymous = true} end
+  if not records then return {is_known = false} end
   -- After an outage all records are stale, so nobody is known to be alive or gone. An empty `live` changes no schedule.
-  if is_after_outage(records, caller, now, record_lasts) then return {live = {}, has_anonymous = true} end
+  if is_after_outage(records, caller, now, record_lasts) then return {live = {}, is_known = false} end
 
   local live = {}
-  local has_anonymous = false
   for i = 1, #records, 2 do
     local id, record = records[i], records[i + 1]
     local recorded_at = string.match(record, '^%d+')
-    if is_within(record_lasts, recorded_at, now) then
-      live[id] = true
-      -- Releases that declare under their id append a tab and their stream.
-      local has_stream = string.find(record, '\t', 1, true)
-      if not has_stream then has_anonymous = true end
-    end
+    if is_within(record_lasts, recorded_at, now) then live[id] = true end
   end
   if action == 'withdraw' then live[caller] = nil else live[caller] = true end
 
   local caller_record = value_of(records, caller)
-  return {live = live, has_anonymous = has_anonymous, caller_reported_at = reported_at(caller_record)}
+  return {live = live, is_known = true, caller_reported_at = reported_at(caller_record)}
 end
 
 local group = read_group()
@@ -136,12 +125,9 @@ local function summarize(ids)
   return redis.sha1hex(table.concat(lines, '\n'))
 end
 
--- Returns the note in the field `applied:`, or nil if there is none or an older release may have written since.
+-- Returns the note in the field `applied:`, or nil if there is none or its summary cannot be checked.
 local function read_applied()
-  -- This release gives the hash a longer expiry than release 9215a0f does, so the time left shows which one wrote last.
-  local expires_in = tonumber(redis.pcall('PTTL', declarations.key)) or 0
-  local was_written_by_us = expires_in > DECLARATIONS_LAST_MS_IN_9215A0F
-  if not was_written_by_us or group.has_anonymous then return nil end
+  if not group.is_known then return nil end
   return decode_table(redis.call('HGET', declarations.key, APPLIED_FIELD))
 end
 
@@ -155,7 +141,7 @@ end
 local has_stored = is_leader and redis.pcall('HGET', schedules.key, MARKER_FIELD) == FLAG_SET
 local applied = read_applied()
 local value_to_renew = action == 'renew' and redis.call('HGET', declarations.key, instance_field(caller))
-if applied and (action == 'redo' or were_schedules_deleted(applied)) then applied = nil end
+if applied and were_schedules_deleted(applied) then applied = nil end
 
 -- The fast path: the caller declares nothing new, and no instance has come or gone.
 local is_routine = action == 'check' or value_to_renew
@@ -219,15 +205,11 @@ local function rank_sets()
 end
 
 -- Returns the options for a pass through all schedules. apply.lua describes them.
--- With 'redo', the leader forces a full pass. An anonymous instance can add schedules that only a full read finds.
 local function new_pass()
   return {
     schedules = schedules,
     declarations = declarations,
     now = now,
-    has_anonymous = group.has_anonymous,
-    reads_all = action == 'redo' or group.has_anonymous,
-    restamps_all = action == 'redo' or (group.has_anonymous and not is_leader),
     starting_since = action == 'start' and group.caller_reported_at,
   }
 end
@@ -250,10 +232,10 @@ local function put_applied(note)
   note.ids = {}
   for id in pairs(declarations.values.instance) do table.insert(note.ids, id) end
 
-  -- A queue without schedules gets no key, and an anonymous instance can change a schedule at any time.
+  -- A queue without schedules gets no key, and a summary needs to know who is alive.
   -- Every known schedule has a field `written`. The note's own field has the kind 'applied' and an empty name.
   local is_unused = #note.ids == 0 and not next(declarations.values.written)
-  if is_unused or group.has_anonymous then
+  if is_unused or not group.is_known then
     put(declarations, 'applied', '', nil)
     return false
   end

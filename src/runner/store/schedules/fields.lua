@@ -9,7 +9,7 @@
 --   last      the id of its latest task
 --   paused    1 while it is paused
 -- A declared schedule also has:
---   declared  when a declaration was last applied
+--   declared  since when an instance declares it
 --   retired   in place of `declared`, since when no live instance declares it
 --   revived   when an instance declared it again
 -- A stored schedule also has:

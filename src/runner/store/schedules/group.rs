@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::ScheduleStore;
 use super::replaced::ReplacedSchedule;
 use super::stored::{SetOutcome, name_is_declared};
-use crate::base::{Instant, log, random};
+use crate::base::{Instant, random};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
 use crate::runner::store::reply::is_denied;
@@ -51,28 +51,13 @@ impl ScheduleStore<'_> {
         let name = schedule.name.as_str();
         let began = Instant::now();
         let mut pause_left = MAX_TOTAL_PAUSE;
-        let mut has_looked_again = false;
         let mut removals = Removals::default();
         for _ in 0..MAX_ATTEMPTS {
-            let outcome = match self.set_once(schedule, replicas, &mut removals) {
-                Ok(outcome) => outcome,
-                Err(error) if has_looked_again => {
-                    let advice =
-                        format!("the schedule {name:?} may be in no queue or in two, so set it again");
-                    return Err(error.half_done(ErrorKind::Unknown, advice));
-                }
-                Err(error) => {
-                    let advice = format!("the schedule {name:?} may be in no queue, so set it again");
-                    return Err(removals.explain(error, advice));
-                }
-            };
+            let outcome = self.set_once(schedule, replicas, &mut removals).map_err(|error| {
+                removals.explain(error, format!("the schedule {name:?} may be in no queue, so set it again"))
+            })?;
             match outcome {
-                // A client before 0.1.7 needs no claim, and may have added a copy. With more than one look, newer clients
-                // would keep taking the schedule from each other.
-                SetOutcome::Added if !has_looked_again && self.is_stored_elsewhere(name) => {
-                    has_looked_again = true;
-                }
-                SetOutcome::Added | SetOutcome::Updated => return Ok(()),
+                SetOutcome::Written => return Ok(()),
                 // Two clients can cancel each other's claims, so each waits for a random time.
                 SetOutcome::Unclaimed => {
                     let pause = began.elapsed().min(pause_left / 4).mul_f64(random());
@@ -107,18 +92,6 @@ impl ScheduleStore<'_> {
             self.write_stored(schedule, here, None, replicas)
         } else {
             self.add_here(schedule, here, elsewhere, replicas, removals)
-        }
-    }
-
-    /// The schedule is set by now, so a failed look does not fail the call.
-    fn is_stored_elsewhere(&mut self, name: &str) -> bool {
-        let registry = self.session.registry().read();
-        match registry.and_then(|registry| self.find_elsewhere(&registry, name)) {
-            Ok(copies) => copies.iter().any(|(_, found)| found.is_stored),
-            Err(error) => {
-                log::debug!("could not look for other copies of the schedule {name:?}: {error}");
-                false
-            }
         }
     }
 

@@ -55,7 +55,7 @@ impl ScheduleStore<'_> {
 
         let moved = latest(traces.iter().map(|(_, trace)| trace).chain(&own_trace));
         let outcome = self.write_stored(schedule, moved.or(here), Some(&claim), replicas)?;
-        if outcome == SetOutcome::Added {
+        if outcome == SetOutcome::Written {
             for (queue, trace) in &traces {
                 self.session.for_queue(queue).schedules().clear_trace(name, trace);
             }

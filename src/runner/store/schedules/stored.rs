@@ -1,13 +1,14 @@
 //! The schedules that clients have set in one queue. There can be too many to read them all, so they have two indexes.
 //!
 //! - `fields.lua` describes their hash.
-//! - Its field `leaders` has the tokens of the last leaders that ran them, which those of older releases do not.
+//! - Its field `leaders` has the tokens of the last leaders that ran them. Only 0.1.10 needs it, which otherwise counts the
+//!   occurrences of a handover as missed.
 //! - `stored-due` scores each name by when the leader looks at it next. `done` alone decides what is due, so a score that is
 //!   too early only costs a look. `NEVER_DUE_SCORE` and `PAUSED_SCORE` come after all times.
 //! - `stored-names` sorts the names, for listings.
 //!
-//! While there is any, the hash of the declared schedules has the [marker](super::MARKER). It tells the leader to look, and keeps the
-//! leaders of older releases from forgetting the queue.
+//! While there is any, the hash of the declared schedules has the [marker](super::MARKER). It tells the leader to look, and keeps it
+//! from forgetting the queue.
 
 use redis::Value;
 
@@ -43,10 +44,7 @@ pub(crate) struct StoredRange {
 
 #[derive(PartialEq)]
 pub(super) enum SetOutcome {
-    /// It was set without a claim.
-    Updated,
-    /// It was set under a claim.
-    Added,
+    Written,
     /// Nothing was written, since another client has taken the schedule or has used or cancelled the claim.
     Unclaimed,
 }
@@ -168,7 +166,7 @@ impl ScheduleStore<'_> {
         if let Some(old) = replaced.filter(|old| was_moved || old.timing.text != new.text) {
             old.log_losses(self.session.store, name, &new, now);
         }
-        Ok(if claim.is_some() { SetOutcome::Added } else { SetOutcome::Updated })
+        Ok(SetOutcome::Written)
     }
 
     /// Returns how many of these schedules there were, and the trace of a move. Only a move has a `claim`.

@@ -17,13 +17,12 @@ const FULL_AT: &str = "full";
 
 impl ScheduleStore<'_> {
     /// Reads when the group has had a working leader, up to this term. See [`LedPeriod::up_to`].
-    /// An earlier term is left out unless `counts` accepts its token. Times are in Unix ms.
+    /// Times are in Unix ms.
     pub(crate) fn led_periods(
         &mut self,
         fence: &ChoreFence<'_>,
         standby_since: u64,
         now: u64,
-        counts: impl Fn(&str) -> bool,
     ) -> Result<Vec<LedPeriod>, Error> {
         let key = fence.group.term();
         let mut values: Vec<Value> = self
@@ -37,10 +36,7 @@ impl ScheduleStore<'_> {
             return Ok(Vec::new());
         }
 
-        let terms = values.iter().filter_map(text).filter(|term| {
-            term.split_once(' ').is_some_and(|(token, _)| token == fence.token || counts(token))
-        });
-        Ok(LedPeriod::up_to(fence.leadership.token(), standby_since, terms))
+        Ok(LedPeriod::up_to(fence.leadership.token(), standby_since, values.iter().filter_map(text)))
     }
 
     /// Records that the server is out of memory at this time, in Unix ms. It does nothing if the term has ended.

@@ -7,7 +7,6 @@ use std::{io, thread};
 use crossbeam_channel::{Receiver, Sender, unbounded};
 use harness::calendar::distant_interval;
 use harness::cluster::join;
-use harness::electors::key_of;
 use harness::{CAP, Proxy, Reply, Server, command_proxy, eventually, wait_until};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Missed, Queue, Schedule, Task, TaskRunner};
 
@@ -96,18 +95,6 @@ impl Group {
 
     fn set(&self, field: &str, value: impl ToString) {
         self.server.command(&["HSET", self.schedules, field, &value.to_string()]);
-    }
-
-    /// Writes what an instance of 4f39bc6 does when it starts with a schedule `job`.
-    fn start_released(&self, payload: &str, timing: &str) {
-        let (now, message) = (now().to_string(), format!(r#"{{"task_name":"tick","payload":"{payload}"}}"#));
-        self.server.command(&["HSET", INSTANCES, "released", &format!("{now} 10 host")]);
-        let mut set = vec!["HSET", self.schedules, "timing:job", timing, "missed:job", "once"];
-        set.extend(["message:job", &message, "declared:job", &now]);
-        if self.get("timing:job").as_deref() != Some(timing) {
-            set.extend(["done:job", &now]);
-        }
-        self.server.command(&set);
     }
 
     /// Waits for a run that is due from now on. Returns the other such runs that came first.
@@ -206,53 +193,6 @@ fn a_removed_schedule_stops_and_a_rollback_makes_up_for_it_once() {
     });
     missed.retain(|due| *due < restarted);
     assert_eq!(missed, [(done + 1).next_multiple_of(TICK.as_millis())]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_released_instances_schedule_runs_while_such_an_instance_lives_and_its_stamp_is_recent() {
-    for group in [Group::on_server(), Group::on_cluster()] {
-        let _leader = group.start_leader();
-        group.start_released("released", OFTEN);
-        group.runs_again("released");
-        group.set("declared:job", now() - 80_000);
-        group.retires("job");
-        group.set("declared:job", now());
-        group.runs_again("released");
-        group.server.command(&["HDEL", INSTANCES, "released"]);
-        group.retires("job");
-        assert_eq!(group.runs_again("clock"), [""; 0]);
-    }
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_canary_of_the_released_build_is_undone_too() {
-    let group = Group::on_server();
-    let (_leader, _stable) = (group.start_leader(), group.start("job", "stable", often()));
-    group.runs_again("stable");
-    group.start_released("canary", OFTEN);
-    group.runs_again("canary");
-    group.server.command(&["HDEL", INSTANCES, "released"]);
-    group.runs_again("stable");
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_rollback_leaves_a_released_leader_only_its_own_definitions() {
-    let group = Group::on_server();
-    group.server.command(&["SET", &key_of("shop"), "released", "PX", "60000"]);
-    group.start_released("released", OFTEN);
-    let canaries = [group.start("job", "canary", yearly()), group.start("added", "canary", often())];
-    // Its declaration of every minute.
-    group.set("declared:job", now());
-    for canary in canaries {
-        canary.stop(CAP).expect("it stops");
-    }
-    assert_eq!(group.get("timing:job").as_deref(), Some(OFTEN));
-    assert!(group.get("message:job").is_some_and(|message| message.contains("released")));
-    // That release runs exactly the schedules that have this field.
-    assert_eq!(["declared:job", "declared:added"].map(|field| group.get(field).is_some()), [true, false]);
 }
 
 #[test]

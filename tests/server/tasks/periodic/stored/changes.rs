@@ -334,36 +334,3 @@ fn a_call_succeeds_if_only_commands_after_its_write_fail() {
     assert!(has("shop:reports:stored-schedules:shop", "timing:ada"));
     assert!(has("shop:queue:stored-schedules:shop", "trace:ada"), "the clean-up has failed");
 }
-
-#[test]
-fn the_outcome_is_unknown_if_the_copy_of_an_older_client_cannot_be_removed() -> TaskResult {
-    let server = Server::start();
-    let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
-    client.set_schedule(note(), "", rarely("ada"))?;
-    let save =
-        "for _, key in ipairs(redis.call('KEYS', 'shop:queue:*')) do redis.call('COPY', key, '_' .. key) end";
-    let restore =
-        "for _, key in ipairs(redis.call('KEYS', '_*')) do redis.call('RENAME', key, key:sub(2)) end";
-    server.command(&["EVAL", save, "0"]);
-
-    // The old copy comes back just before the write, and then the new queue fails.
-    let (admin, is_written) = (Mutex::new(server.admin()), AtomicBool::new(false));
-    let proxy = command_proxy::start(&server, move |command| {
-        let has = |start: &[u8]| command.iter().any(|word| word.starts_with(start));
-        if has(b"every ") {
-            admin.lock().expect("no panic").command(&["EVAL", restore, "0"]);
-            is_written.store(true, Ordering::SeqCst);
-        } else if has(b"shop:reports") && is_written.load(Ordering::SeqCst) {
-            command.truncate(1);
-        }
-    });
-    let mover = Client::builder(proxy.url(), "shop").call_limit(CAP).connect()?;
-    let task = note().queue("reports");
-    let error = mover.set_schedule(&task, "", rarely("ada")).expect_err("the new queue fails");
-    assert_eq!((error.kind(), copies(&client).len()), (ErrorKind::Unknown, 2), "{error}");
-    assert!(error.to_string().ends_with("set it again"), "{error}");
-
-    client.set_schedule(&task, "", rarely("ada"))?;
-    assert_eq!(copies(&client).len(), 1);
-    Ok(())
-}
