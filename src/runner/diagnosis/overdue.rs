@@ -24,7 +24,7 @@ pub(super) fn problems(queue: &QueueView<'_>) -> Vec<Problem> {
     let hidden = [details.own_delayed.first_due, details.workflow_delayed.first_due];
     let delayed = stats.next_due.filter(|due| stranded.is_none() || !hidden.contains(&Some(*due)));
     // Without any instance, the queue has no workers, which is the problem to report.
-    let is_moved = stats.instances > 0 && !queue.has_only_older_instances();
+    let is_moved = stats.instances > 0;
     let delayed = queue.too_late(delayed).map(|due| overdue(queue, "delayed tasks", due));
     let retries = queue.too_late(details.retries.first_due).filter(|_| is_moved);
     let outbox = queue.too_late(details.outbox.first_due).filter(|_| is_moved);
@@ -43,32 +43,28 @@ pub(super) fn problems(queue: &QueueView<'_>) -> Vec<Problem> {
     [stranded].into_iter().chain(late).chain(others).flatten().collect()
 }
 
-/// What Go instances or older releases cannot see.
+/// What Go instances cannot see.
 fn stranded(queue: &QueueView<'_>) -> Option<Problem> {
     let (stats, details) = (queue.stats, queue.details);
-    // Release 4f39bc6 moves retries. Its instances look like those of 39bf2e0, which do not.
-    let is_stuck = stats.instances == 0 || queue.too_late(details.retries.first_due).is_some();
-    let retries = Some(details.retries).filter(|_| is_stuck).unwrap_or_default();
     let counts = [
         (stats.limited, "held-back task"),
         (details.own_delayed.count + details.workflow_delayed.count, "delayed task"),
-        (retries.count, "failing task"),
+        (details.retries.count, "failing task"),
         (stats.outbox, "follow-up"),
     ];
     let parts =
         Vec::from_iter(counts.iter().filter(|it| it.0 > 0).map(|(count, noun)| counted(number(count), noun)));
-    if parts.is_empty() || !queue.has_only_older_instances() {
+    if parts.is_empty() || !queue.has_only_go_instances() {
         return None;
     }
-    let sets = [details.own_delayed, details.workflow_delayed, details.outbox, retries];
+    let sets = [details.own_delayed, details.workflow_delayed, details.outbox, details.retries];
     let due = sets.iter().filter_map(|set| set.first_due).chain(details.lines.iter().map(|line| line.since));
     let since = due.min().filter(|due| *due <= queue.now());
-    let left = if stats.instances == 0 { "Go instances" } else { "older releases" };
     let problem = Problem::warning(ProblemKind::Stranded, format!("{} has stranded tasks", queue.subject))
         .critical_if(since.is_some())
         .since(since)
-        .cause(format!("Only {left} are left, which cannot see these: {}.", parts.join(", ")))
-        .advice("Start an instance of this version, or hand the tasks over:");
+        .cause(format!("Only Go instances are left, which cannot see these: {}.", parts.join(", ")))
+        .advice("Start a Rust instance, or hand the tasks over:");
     Some(problem.command(GroupAction::HandOver.command(queue.group)))
 }
 
@@ -77,7 +73,7 @@ fn unseen_limit(queue: &QueueView<'_>) -> Option<Problem> {
     let stats = queue.stats;
     let limit =
         stats.limits.iter().find(|limit| limit.limited > 0 && queue.age(limit.declared_at) >= STUCK_AFTER)?;
-    (stats.queue_workers > 0 && !queue.has_only_older_instances()).then(|| {
+    (stats.queue_workers > 0).then(|| {
         let admit = queue.command(QueueAction::AdmitAll);
         let choice = format!(
             "Deploy a worker that has this task. If order and rate no longer matter in this queue, \
@@ -104,14 +100,7 @@ fn overdue(queue: &QueueView<'_>, what: &str, due: SystemTime) -> Problem {
     } else if queue.is_led_by_go() {
         problem
             .cause("A Go instance leads, which does not move them.")
-            .advice("Start an instance of this version if there is none, and restart the Go leader.")
-    } else if Some(due) == queue.details.workflow_delayed.first_due {
-        problem
-            .cause(format!(
-                "The leader, {name}, has not moved them. If it is of release 9215a0f, it cannot see them."
-            ))
-            .advice("Check its version and its log, or move them yourself:")
-            .command(GroupAction::HandOver.command(queue.group))
+            .advice("Start a Rust instance if there is none, and restart the Go leader.")
     } else {
         problem
             .cause(format!("The leader, {name}, has not moved them to the queue."))
@@ -174,9 +163,6 @@ fn late_stored_schedules(queue: &QueueView<'_>) -> Option<Problem> {
     let count = counted(number(stored.due.max(late.len() as u64)), "due stored schedule");
     let mut problem = overdue_schedule(queue, example, *due);
     problem.summary = format!("{} is behind with {count}", queue.subject);
-    if !queue.is_server_full && !queue.is_led_by_go() {
-        problem.cause += " A leader of 0.1.5 or earlier cannot see stored schedules.";
-    }
     Some(problem)
 }
 
@@ -223,7 +209,7 @@ fn idle_batch(queue: &QueueView<'_>, IdleBatch { info, changed_at }: &IdleBatch)
         return (idle >= queue.stuck_after).then(|| {
             problem
                 .critical_if(true)
-                .cause(format!("The batch {id} waits for {left} that no queue has: deleted, lost in a failover, or ended by Go or an older release."))
+                .cause(format!("The batch {id} waits for {left} that no queue has: deleted, lost in a failover, or ended by Go."))
                 .advice("Cancel it, which counts them as cancelled and runs its final task:")
                 .command(queue.command(QueueAction::CancelLostBatch { id }))
         });

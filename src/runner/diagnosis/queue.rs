@@ -52,9 +52,9 @@ impl QueueView<'_> {
         self.leader.is_some_and(|leader| leader.token.is_none())
     }
 
-    /// Whether only Go instances or older releases are left.
-    pub(super) fn has_only_older_instances(&self) -> bool {
-        self.details.lacks_recent_instance && (self.is_led_by_go() || self.stats.instances > 0)
+    /// Go instances have no record, so they are not counted.
+    pub(super) fn has_only_go_instances(&self) -> bool {
+        self.is_led_by_go() && self.stats.instances == 0
     }
 
     pub(super) fn command(&self, action: QueueAction<'_>) -> String {

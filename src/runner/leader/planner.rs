@@ -113,7 +113,7 @@ impl Router {
     pub(super) fn new(term: &mut LeaderTerm<'_>, set: DelayedSet) -> Result<Self, Error> {
         let mut router = Self::of(term.chores, term.store(), set);
         if set == DelayedSet::Shared {
-            router.default = term.session.registry().queue_of_older_producers()?;
+            router.default = term.session.registry().queue_of_go_producers()?;
         }
         Ok(router)
     }

@@ -231,7 +231,7 @@ pub struct InstanceInfo {
     pub workers: u32,
     /// Whether it leads the group.
     pub is_leader: bool,
-    /// The names of the queues that it serves. Older releases do not report them.
+    /// The names of the queues that it serves.
     pub queues: Vec<String>,
     /// The tasks that it has [fetched](TaskState::Running), which can be more than it has workers.
     pub running: Vec<TaskInfo>,

@@ -50,13 +50,11 @@ pub(crate) struct QueueDetails {
     /// By the clock of the queue's server.
     pub(crate) now: Option<SystemTime>,
     pub(crate) retries: WaitingSet,
-    /// The delayed tasks that Go and releases before 9215a0f cannot see.
+    /// The delayed tasks that Go cannot see.
     pub(crate) own_delayed: WaitingSet,
-    /// Delayed follow-ups and batch members, which 9215a0f cannot see either.
+    /// Delayed follow-ups and batch members, which Go cannot see either.
     pub(crate) workflow_delayed: WaitingSet,
     pub(crate) outbox: WaitingSet,
-    /// Whether the group has no live instance of 9215a0f or later.
-    pub(crate) lacks_recent_instance: bool,
     pub(crate) history: Option<QueueHistory>,
     /// By the name of their task.
     pub(crate) streaks: BTreeMap<String, TaskStreaks>,

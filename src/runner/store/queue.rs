@@ -49,7 +49,7 @@ pub(crate) struct ServerConnections {
 impl Queue {
     /// Whether the Go version or an older release could have this queue: one made with [`Queue::new`], or the group's
     /// default queue. Their leaders do not say which queue is theirs.
-    pub(crate) fn may_have_older_leader(&self, group: &str) -> bool {
+    pub(crate) fn suits_go(&self, group: &str) -> bool {
         self.has_prefix() || self.is_own(group)
     }
 }
@@ -180,9 +180,9 @@ impl QueueStore {
         Ok(election::inspect(&self.redis, &self.keys.group).map_err(Error::looked_up)?.leader)
     }
 
-    /// See [`Queue::may_have_older_leader`].
-    pub(super) fn may_have_older_leader(&self) -> bool {
-        self.options.may_have_older_leader(&self.keys.group)
+    /// See [`Queue::suits_go`].
+    pub(super) fn suits_go(&self) -> bool {
+        self.options.suits_go(&self.keys.group)
     }
 
     /// The idle time that marks returned entries.

@@ -102,18 +102,18 @@ impl RegistryStore<'_> {
     /// 3. this queue, if an older release could be configured with it;
     /// 4. the default queue, if its stream exists;
     /// 5. this queue.
-    pub(crate) fn queue_of_older_producers(&mut self) -> Result<Arc<str>, Error> {
+    pub(crate) fn queue_of_go_producers(&mut self) -> Result<Arc<str>, Error> {
         let store = self.session.store;
         let own = Arc::clone(&store.name);
         let is_served = store.options.weight > 0;
-        let suits_older_release = store.may_have_older_leader();
-        if suits_older_release && is_served {
+        let suits_go = store.suits_go();
+        if suits_go && is_served {
             return Ok(own);
         }
         if let Some(main) = self.read()?.latest_main_queue(&own) {
             return Ok(main.into());
         }
-        if suits_older_release {
+        if suits_go {
             return Ok(own);
         }
 

@@ -230,7 +230,7 @@ fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
     let delete_on_ack =
         store.options.delete_on_ack && registry.get(&store.name).is_none_or(|queue| queue.delete_on_ack);
     let mut of_stream = vec![backlog_command(keys, delete_on_ack)];
-    // With one queue, the group's average is better: it includes Go instances and older releases.
+    // With one queue, the group's average is better: it includes Go instances.
     if registry.has_several_queues() {
         of_stream.push(QUEUE_AVERAGE.eval(&[&keys.history()]));
     }
@@ -373,7 +373,7 @@ mod tests {
             field("odd", "1"),
             field("mail_odd_count", "many"),
         ]);
-        let record = (bulk("a"), bulk("1790000000000 4 host"));
+        let record = (bulk("a"), bulk("1790000000000 4 host\tg:queue"));
         let replies = StatsReplies {
             stream: Vec::new(),
             waiting: vec![Value::Int(3), Value::Map(Vec::new()), Value::Int(0)],

@@ -336,7 +336,12 @@ fn what_waits_is_delayed_and_dead_is_shown_as_text_and_as_json() {
     let first = client.dispatch_after("mail", &"two\nlines\u{1b}[2J", hour).expect("it is dispatched");
     client.dispatch_after("mail", &1_790_000_000_000_000_001_u64, 2 * hour).expect("it is dispatched");
     let now = server.command(&["TIME"]).list()[0].text().parse::<u64>().expect("seconds");
-    server.command(&["HSET", "taskrunner:example:instances", "id", &format!("{now}000 4 host")]);
+    server.command(&[
+        "HSET",
+        "taskrunner:example:instances",
+        "id",
+        &format!("{now}000 4 host\texample_tasks:default"),
+    ]);
     server.command(&["HSET", "taskrunner:example:metrics", "mail_sum", "400000", "mail_count", "2"]);
     server.command(&[
         "SET",

@@ -9,7 +9,6 @@ mod jobs;
 mod letters;
 mod lives;
 mod names;
-mod older;
 mod outputs;
 mod paste;
 mod prefix;
@@ -18,6 +17,7 @@ mod restarts;
 mod services;
 mod size;
 mod stored_schedules;
+mod stranded;
 
 use std::convert::Infallible;
 use std::process::Command;

@@ -3,6 +3,7 @@
 use std::time::{Duration, UNIX_EPOCH};
 
 use crossbeam_channel::{Receiver, unbounded};
+use harness::electors::key_of;
 use harness::own_process::in_own_process;
 use harness::warnings::warnings;
 use harness::{CAP, Reply, Server, eventually};
@@ -202,20 +203,12 @@ fn runners_with_different_main_queues_each_get_their_delayed_and_periodic_tasks(
 }
 
 #[test]
-fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_with_a_warning() {
+fn a_go_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_with_a_warning() {
     in_own_process(|| {
         let (warnings, server) = (warnings(), Server::start());
-        // A bare elector stands in for an older leader, which moves delayed tasks only from the shared set.
-        let older = Elector::builder(RedisStore::open(&server.url()).expect("a URL"), "shop")
-            .start()
-            .expect("it starts");
-        older.wait_for_leadership(CAP).expect("it leads");
-        let (id, now) = (
-            eventually(CAP, || older.status().leader.ok_or("no status yet")).id,
-            UNIX_EPOCH.elapsed().expect("a clock").as_millis(),
-        );
-        // Its record has the old format: the time, the number of workers and the host.
-        server.command(&["HSET", "taskrunner:shop:instances", &id, &format!("{now} 10 host")]);
+        // A Go leader has no token, and moves delayed tasks only from the shared set.
+        let (lease, id) = (key_of("shop"), "go-leader");
+        server.command(&["SET", &lease, id, "PX", "3600000"]);
 
         let client = connect(&server.url(), "shop");
         let due = || note().prepare(&client).at(UNIX_EPOCH);
@@ -225,11 +218,9 @@ fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_w
         due().queue("bulk").send(&bulk).expect("dispatched");
         let (_runner, runs) = start(TaskRunner::builder(server.url(), "shop").add_queue("bulk"));
         wait_for_value(true, || {
-            warnings
-                .lock()
-                .expect("no panic")
-                .iter()
-                .any(|text| text.contains(&id) && text.contains("are waiting"))
+            warnings.lock().expect("no panic").iter().any(|text| {
+                text.contains(id) && text.contains("are waiting") && text.contains("is a Go instance")
+            })
         });
 
         // Once a runner has registered, a client's own idea of the main queue no longer counts.
@@ -244,7 +235,8 @@ fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_w
         assert_eq!(count("shop:queue:delayed:shop"), 1, "the task with a header");
         assert_eq!(count("shop:bulk:delayed:shop"), 2, "the tasks of the other queue");
 
-        drop(older);
+        server.command(&["DEL", &lease]);
+        server.command(&["PUBLISH", &format!("{lease}:wake"), "1"]);
         let all = [plain, with_header, bulk, other_bulk, other_plain];
         let mut ran = all.map(|_| runs.recv_timeout(CAP).expect("a task runs under the new leader"));
         ran.sort_unstable();
@@ -253,8 +245,8 @@ fn an_older_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_w
 }
 
 #[test]
-fn a_delayed_task_of_an_older_producer_goes_to_the_main_queue_under_a_specialized_leader() {
-    // The other instances have registered their queue and are down, or are too old to register it.
+fn a_delayed_task_of_a_go_producer_goes_to_the_main_queue_under_a_specialized_leader() {
+    // The other instances have registered their queue and are down, or are Go's, which register nothing.
     let (registered, exists) = (
         ["HSET", REGISTRY, "jobs:mail", "9999999999999 1 "],
         ["XGROUP", "CREATE", "shop:queue", "shop", "0", "MKSTREAM"],

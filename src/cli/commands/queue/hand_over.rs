@@ -24,9 +24,9 @@ pub(super) fn run(options: &QueueOptions, console: &Console) -> Result<(), CliEr
     }))?;
     let instances = target.inspector.instances().map_err(read_error)?;
     let is_led_by_go = target.client.stats().map_err(read_error)?.leader.is_some_and(|it| it.token.is_none());
-    if instances.iter().any(|instance| !instance.queues.is_empty()) {
-        console.note("only due tasks were moved, because an instance of 9215a0f or later is alive");
-    } else if instances.is_empty() && !is_led_by_go {
+    if !instances.is_empty() {
+        console.note("only due tasks were moved, because a Rust instance is alive, which can see the others");
+    } else if !is_led_by_go {
         console.note(
             "only due tasks were moved, because no instance is running that could take the others; Go \
              instances count once one of them leads, so if you have any, repeat this in 6 s",

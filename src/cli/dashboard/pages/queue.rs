@@ -53,8 +53,8 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let mut read = snapshot.groups.iter().filter_map(|group| group.queues.get(&queue.stats.queue)).flatten();
     let limited_wait = read.find_map(|queue| queue.longest_limited_wait);
     let mut instances = queue.client.inspector().instances()?;
-    // Older releases do not report their queues. Tasks of other queues stay, because they occupy the same workers.
-    instances.retain(|instance| instance.queues.is_empty() || instance.queues.contains(&queue.stats.queue));
+    // Tasks of other queues stay, because they occupy the same workers.
+    instances.retain(|instance| instance.queues.contains(&queue.stats.queue));
     for instance in &mut instances {
         instance
             .running

@@ -62,7 +62,7 @@ impl DelayedStore<'_> {
             }
 
             let read_count = tasks.len();
-            tasks.retain(|(_, member)| suits_older_leader(store, member));
+            tasks.retain(|(_, member)| suits_go_leader(store, member));
             self.move_to_shared_set(&key, &tasks).map_err(failed)?;
             moved += tasks.len() as u64;
             // The others stay at the beginning of the set.
@@ -104,7 +104,7 @@ fn plan_from_entry(store: &QueueStore, source: DelayedSet, entry: Vec<u8>) -> Op
 
 /// Whether an older leader would move this task correctly. It would lose the batch that a task belongs to, and put a
 /// follow-up for another queue into this one.
-fn suits_older_leader(store: &QueueStore, member: &[u8]) -> bool {
+fn suits_go_leader(store: &QueueStore, member: &[u8]) -> bool {
     let Ok(task) = DelayedMessage::parse(member) else { return false };
     let is_in_batch = task.headers.get(Tag::HEADER).is_some_and(|tag| Tag::parse(tag).batch.is_some());
     !is_in_batch && task.target.is_none_or(|queue| queue == *store.name)

@@ -15,7 +15,7 @@ pub(crate) fn set_for_plain_tasks(
     is_clients_main: bool,
 ) -> DelayedSet {
     let is_shared = match registry.main_queues()[..] {
-        [] => is_clients_main && store.may_have_older_leader() && uses_shared_set(store, registry),
+        [] => is_clients_main && store.suits_go() && uses_shared_set(store, registry),
         [only] => only == &*store.name,
         _ => false,
     };
@@ -39,7 +39,7 @@ fn uses_shared_set(store: &QueueStore, registry: &Registry) -> bool {
     let main_queues = registry.past_main_queues();
     if main_queues.is_empty() {
         let is_only_queue = registry.names().all(|name| name == &*store.name);
-        return store.may_have_older_leader() || is_only_queue;
+        return store.suits_go() || is_only_queue;
     }
     main_queues.contains(&&*store.name)
 }

@@ -110,14 +110,6 @@ impl InspectionStore<'_> {
         details.own_delayed = waiting_set(own, 1.0);
         details.workflow_delayed = waiting_set(workflow, 1.0);
 
-        // Go and some older releases never run the tasks that are counted here, so check whether only such instances are
-        // left. Only the record of a recent instance names its stream.
-        let delayed = details.own_delayed.count + details.workflow_delayed.count;
-        if stats.limited + stats.failing + stats.outbox + delayed > 0 {
-            let instances = self.session.instances().read()?;
-            details.lacks_recent_instance = instances.iter().all(|instance| instance.stream.is_none());
-        }
-
         let schedules = match schedule_names {
             Some(names) => {
                 self.session.schedules().read(&Vec::from_iter(names.iter().map(String::as_str)))?

@@ -178,7 +178,7 @@ impl MigrationStore<'_> {
     /// Idle times are not enough: a busy instance does not fetch, and before Redis 7.2 a fetch that finds nothing
     /// leaves no trace.
     fn live_host(&mut self, consumers: &[String]) -> Result<Option<String>, Error> {
-        // Each live Rust instance has a record. One without a stream is of an older release, and may use the legacy queue.
+        // Each live Rust instance has a record. One without a stream is in format 1 or 2, and may use the legacy queue.
         let instances = self.session.instances().read()?;
         let legacy_stream = &self.migration.legacy.stream;
         let user = instances

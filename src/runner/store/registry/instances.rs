@@ -53,9 +53,9 @@ pub(crate) struct InstanceRecord {
     pub(crate) id: String,
     pub(crate) workers: u32,
     pub(crate) host: String,
-    /// Older releases do not record their stream.
+    /// Its main stream. The records of formats 1 and 2 have none.
     pub(crate) stream: Option<String>,
-    /// The streams that it serves. Empty for older releases.
+    /// The streams that it serves.
     pub(crate) served: Vec<String>,
     stalled: Duration,
 }
@@ -75,10 +75,6 @@ impl InstanceRecord {
     }
 
     pub(in crate::runner::store) fn serves(&self, store: &QueueStore) -> bool {
-        if self.served.is_empty() {
-            // An older release serves the group's own queue, or one that was chosen with `Queue::new`.
-            return store.may_have_older_leader();
-        }
         self.served.contains(&store.keys.stream)
     }
 }
@@ -168,14 +164,12 @@ impl InstanceStore<'_> {
         Ok(InstanceCount::of(self.session.store, &records))
     }
 
-    /// Whether the task runner with this id is of a release that supports several queues. `None` if no runner has recorded
-    /// that id.
-    pub(crate) fn knows_queues(&mut self, id: &str) -> Result<Option<bool>, Error> {
+    /// Whether a task runner has recorded this id.
+    pub(crate) fn has_record(&mut self, id: &str) -> Result<bool, Error> {
         let key = &self.session.keys.instances;
         let record = self.session.send(key, cmd("HGET").arg(key).arg(id));
         let record = record.map_err(|error| Error::call(format!("look up the leader in {key:?}"), error))?;
-        // Older releases record no stream after their host.
-        Ok(text(&record).map(|record| record.contains('\t')))
+        Ok(text(&record).is_some())
     }
 
     /// Writes an instance's record, and the key by which Go instances count it.
@@ -243,8 +237,8 @@ mod tests {
     fn instances_that_reported_lately_are_counted_with_their_workers() {
         let record = |id: &str, record: &str| (bulk(id), bulk(record));
         let records = Value::Map(vec![
-            record("a", "1790000000000 10 host with spaces"),
-            record("b", "1789999985500 4 host"),
+            record("a", "1790000000000 10 host with spaces\tg:queue"),
+            record("b", "1789999985500 4 host\tg:queue"),
             record("c", "1790000000000 2 host\tg:queue\tg:bulk"),
             record("d", "1790000000000 1 host\tg:bulk"),
             record("gone", "1789999985499 100 host"),

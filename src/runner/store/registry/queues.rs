@@ -125,7 +125,7 @@ impl Registry {
         Some(Duration::from_millis(self.now_ms.saturating_sub(self.queues.get(name)?.used_ms)))
     }
 
-    /// The main queues that live runners serve, except those that [no older instance has](Queue::may_have_older_leader).
+    /// The main queues that live runners serve, except those that [no older instance has](Queue::suits_go).
     pub(in crate::runner::store) fn main_queues(&self) -> Vec<&str> {
         self.names().filter(|name| self.now_ms.abs_diff(self.queues[*name].main_ms) <= MAIN_LASTS).collect()
     }
@@ -200,7 +200,7 @@ pub(crate) fn registration<'a>(
 ) -> String {
     let configured = settings.queues().enumerate().map(|(index, queue)| {
         let is_served = queue.weight > 0;
-        let is_main = index == 0 && is_served && queue.may_have_older_leader(group);
+        let is_main = index == 0 && is_served && queue.suits_go(group);
         let options = is_served.then(|| json!(RegisteredOptions::new(queue, settings)).to_string());
         json!([queue.name_in(group), is_main, options.unwrap_or_default()])
     });

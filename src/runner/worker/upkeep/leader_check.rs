@@ -1,8 +1,7 @@
-//! Warns if the group's leader leaves chores undone, because it is not a task runner or is of an older version.
+//! Warns if the group's leader leaves chores undone, because it is a Go instance or no task runner at all.
 //!
-//! Every task runner of this crate writes a *record* of itself to the server, which shows whether its version *knows
-//! queues*: supports several queues in a group. An *older* leader does not, and the Go TaskRunner counts as one. A leader
-//! that has a fencing token but no record is probably a plain elector with the same group name.
+//! Every task runner of this crate writes a *record* of itself to the server. A leader without a fencing token is a Go
+//! instance. One that has a token but no record is probably a plain elector with the same group name.
 
 use std::time::Duration;
 
@@ -14,11 +13,11 @@ use crate::runner::worker::instance::Instance;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How many checks must miss the leader's record, since a runner can win the election before it has written one.
 const MISSES_TO_WARN: u32 = 3;
-/// How often to look for tasks that an older leader leaves waiting.
+/// How often to look for tasks that a Go leader leaves waiting.
 const CHECK_WAITING_EVERY: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
 
-/// What is known about the current leader. One that is of this version costs a single command.
+/// What is known about the current leader. A task runner of this crate costs a single command.
 #[derive(Default)]
 pub(super) struct LeaderCheck {
     leader_id: String,
@@ -29,8 +28,8 @@ pub(super) struct LeaderCheck {
 }
 
 impl LeaderCheck {
-    /// Looks up the leader's record, unless this instance or nobody leads. Warns if the record stays missing, or if an
-    /// older leader leaves tasks waiting. Returns when to run again.
+    /// Looks up the leader's record, unless this instance or nobody leads. Warns if the record stays missing, or if a
+    /// Go leader leaves tasks waiting. Returns when to run again.
     pub(super) fn run(
         &mut self,
         instance: &Instance,
@@ -48,23 +47,20 @@ impl LeaderCheck {
             return Ok(next);
         }
 
-        // `None` means that the record is missing. A leader without a token is a Go instance, which never writes one.
-        let knows_queues = match leader.token {
-            Some(_) => instance.store.session(connection).instances().knows_queues(&self.leader_id)?,
-            None => Some(false),
-        };
-        match knows_queues {
+        if leader.token.is_none() {
+            self.check_go_leader(instance, connection, now)?;
+        } else if instance.store.session(connection).instances().has_record(&self.leader_id)? {
             // This leader does all chores, and needs no further check.
-            Some(true) => self.skip_until = Some(Instant::NEVER),
-            Some(false) => self.check_older_leader(instance, connection, now)?,
-            None => self.count_missing_record(instance, now),
+            self.skip_until = Some(Instant::NEVER);
+        } else {
+            self.count_missing_record(instance, now);
         }
         Ok(next)
     }
 
-    /// Warns if tasks are waiting that an older leader does not see. Postpones the next check, and for longer after a
+    /// Warns if tasks are waiting that a Go leader does not see. Postpones the next check, and for longer after a
     /// warning.
-    fn check_older_leader(
+    fn check_go_leader(
         &mut self,
         instance: &Instance,
         connection: &mut BoundedConnection,
@@ -73,8 +69,8 @@ impl LeaderCheck {
         self.skip_until = Some(now + CHECK_WAITING_EVERY);
         if let Some(queue) = waiting_queue(instance, connection)? {
             log::warn!(
-                "group {:?}: delayed or periodic tasks of queue {queue:?} are waiting, because the leader {:?} is of an \
-                 older version that knows neither several queues nor headers; upgrade or restart it",
+                "group {:?}: delayed or periodic tasks of queue {queue:?} are waiting, because the leader {:?} is a Go \
+                 instance, which cannot see them; restart it, so that a Rust instance can take over",
                 instance.store.keys.group,
                 self.leader_id,
             );
@@ -100,23 +96,21 @@ impl LeaderCheck {
     }
 }
 
-/// The name of the first of this instance's queues with periodic or delayed tasks that an older leader does not see, if
-/// any.
+/// The name of the first of this instance's queues with periodic or delayed tasks that a Go leader does not see, if any.
 fn waiting_queue<'a>(
     instance: &'a Instance,
     connection: &mut BoundedConnection,
 ) -> Result<Option<&'a str>, Error> {
-    // An older leader runs the schedules of its one queue only. At best that is this instance's main queue, and only if an
-    // older version can have such a queue.
+    // A Go leader serves one queue. At best that is this instance's main queue, and only if Go can have such a queue.
     let main = &instance.store;
-    let may_know_main = main.options.may_have_older_leader(&main.keys.group);
+    let may_know_main = main.options.suits_go(&main.keys.group);
     for (queue, _) in &instance.schedules {
         if queue.name != main.name || !may_know_main {
             return Ok(Some(&queue.name));
         }
     }
 
-    // An older leader also moves only the group's shared set of delayed tasks, and no queue's own.
+    // A Go leader also moves only the group's shared set of delayed tasks, and no queue's own.
     for queue in instance.stores() {
         if queue.session(connection).delayed().has_own()? {
             return Ok(Some(&queue.name));

@@ -1,6 +1,6 @@
-//! Only Go instances or older releases are left.
+//! Tasks that the remaining instances cannot see.
 
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 
 use harness::CAP;
 use taskrunner::runner::{Context, Queue, Schedule, Task};
@@ -77,32 +77,7 @@ fn one_command_frees_all_that_go_cannot_see_and_nothing_runs_early() {
 
 #[test]
 #[ignore = "slow"]
-fn after_a_rollback_only_the_retries_that_are_due_are_handed_over() {
-    let shop = Shop::new();
-    strand_tasks(&shop);
-    let report = || {
-        let record = format!("{} 4 old-host", UNIX_EPOCH.elapsed().expect("a clock").as_millis());
-        shop.server.command(&["HSET", "taskrunner:shop:instances", "old", &record]);
-    };
-    report();
-    shop.reports("stranded", &["Only older releases", "2 held-back tasks, 2 delayed tasks."]);
-    report();
-    shop.paste_everything();
-    assert_eq!(payloads(&shop, "shop:queue"), [0, 1, 2, 11]);
-    shop.wait_until(|stats| (stats.failing, stats.limited) == (1, 0));
-
-    // Release 39bf2e0 does not move them.
-    shop.client.retry_now(None).expect("a count");
-    report();
-    shop.reports("stranded", &["1 failing task"]);
-    report();
-    shop.paste_everything();
-    assert_eq!(payloads(&shop, "shop:queue"), [0, 1, 2, 10, 11]);
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_hand_over_to_nobody_or_beside_a_current_instance_changes_no_limit_backoff_or_delay() {
+fn a_hand_over_to_nobody_or_beside_a_rust_instance_changes_no_limit_backoff_or_delay() {
     let shop = Shop::new();
     strand_tasks(&shop);
     let changes_nothing = |why: &str| {
@@ -113,7 +88,7 @@ fn a_hand_over_to_nobody_or_beside_a_current_instance_changes_no_limit_backoff_o
     changes_nothing("no instance is running");
     let _runner = shop.instance().queue(Queue::named("third")).start().expect("it starts");
     shop.wait_until(|stats| stats.instances == 1);
-    changes_nothing("or later is alive");
+    changes_nothing("a Rust instance is alive");
 }
 
 #[test]
