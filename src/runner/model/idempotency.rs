@@ -1,8 +1,7 @@
 //! Idempotency keys, which make a dispatch safe to repeat.
 //!
 //! The digest in the name of a `sent` key covers the task's name and the idempotency key. In a bulk dispatch it also covers
-//! the payload, with the fields of each object sorted. A payload whose fields were not in that order gets a second `sent`
-//! key.
+//! the payload, with the fields of each object sorted.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,7 +30,7 @@ pub(crate) struct IdempotencyKey {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fingerprint {
     pub(crate) digest: [u8; 16],
-    /// The same without sorting the payload's objects, which is all that releases up to aed8c8dc know.
+    /// The same without sorting the payload's objects, as formats 4 and 5 stored it. It is only looked up.
     text_digest: [u8; 16],
     pub(crate) window: Duration,
 }

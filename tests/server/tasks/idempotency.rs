@@ -251,20 +251,22 @@ fn equal_maps_are_one_task_whatever_their_order() -> TaskResult {
 }
 
 #[test]
-fn a_bulk_dispatch_reads_and_writes_the_key_of_older_releases() -> TaskResult {
+fn a_bulk_dispatch_writes_one_key_and_still_reads_that_of_formats_4_and_5() -> TaskResult {
     #[derive(serde::Serialize)]
     struct Unsorted {
         b: u32,
         a: u32,
     }
-    const OLDER: &str = "g:queue:sent:H6RE5T67DZT5JFLRRCVIJU75CY";
+    const UNSORTED_KEY: &str = "g:queue:sent:H6RE5T67DZT5JFLRRCVIJU75CY";
     let server = Server::start();
     let (client, task) = (client_at(&server.url()), Task::<Unsorted>::new("plain"));
     let send =
         || task.prepare(&client).idempotency_key("k", HOUR).send_many([Unsorted { b: 1, a: 2 }]).remove(0);
-    assert_eq!(send()?.id(), server.command(&["GET", OLDER]).text());
+    send()?;
+    assert_eq!(server.command(&["KEYS", "g:queue:sent:*"]).list().len(), 1);
+
     server.command(&["FLUSHALL"]);
-    server.command(&["SET", OLDER, "7-7"]);
+    server.command(&["SET", UNSORTED_KEY, "7-7"]);
     assert_eq!((send()?.id(), stored(&client)), ("7-7", 0));
     Ok(())
 }

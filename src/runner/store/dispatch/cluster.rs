@@ -121,7 +121,7 @@ impl UniqueDispatch<'_> {
         let fingerprint = prepared.fingerprint?;
         let keys = self.session.keys;
         let (idempotency_keys, _) = keys.idempotency_keys([Some(fingerprint)]);
-        // An idempotency key has two keys in Redis: the current one, and the one that older releases use.
+        // An idempotency key has two keys in Redis: its own, and the one that formats 4 and 5 stored.
         let script = |_: &[()]| RECALL.eval(&[&idempotency_keys[0], &idempotency_keys[1]]);
 
         let end = Instant::now() + self.quarters(2);

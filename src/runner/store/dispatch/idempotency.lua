@@ -1,5 +1,5 @@
 -- The idempotency keys of the tasks that a script adds. Each holds the id of the first task, until its window ends.
--- `keys` has none, or two for each task: its own, and the one that older releases use, which is often the same.
+-- `keys` has none, or two for each task: its own, and the one that formats 4 and 5 stored, which is often the same.
 -- The window is in ms.
 local function open_idempotency(keys, window)
   local self, added = {}, {}
@@ -15,12 +15,12 @@ local function open_idempotency(keys, window)
 
   -- The id of the task that the one at this position repeats, or false.
   function self.first_id(position)
-    local own, older = keys[2 * position - 1], keys[2 * position]
-    return look_up(own) or older ~= own and look_up(older)
+    local own, unsorted = keys[2 * position - 1], keys[2 * position]
+    return look_up(own) or unsorted ~= own and look_up(unsorted)
   end
 
   function self.remember(position, id)
-    if keys[1] then added[keys[2 * position - 1]], added[keys[2 * position]] = id, id end
+    if keys[1] then added[keys[2 * position - 1]] = id end
   end
 
   -- A script calls this last, once its tasks are stored.

@@ -1,7 +1,7 @@
 //! The keys and the window that `idempotency.lua` takes.
 //!
 //! A *fingerprint* is the digest of a task's idempotency key. It names two keys in Redis: the task's own, and the one that
-//! older releases use, which is often the same. The *window* is for how long they are kept.
+//! formats 4 and 5 stored, which is only read. The *window* is for how long a key is kept.
 
 use crate::base::millis;
 use crate::runner::model::Fingerprint;
