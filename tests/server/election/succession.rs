@@ -239,18 +239,6 @@ fn a_release_wakes_a_listening_standby_first_and_then_publishes_the_bare_token()
 }
 
 #[test]
-fn an_acl_that_allows_only_the_release_channel_still_hands_over() {
-    let (server, key) = (Server::start(), key_of("job"));
-    let electors =
-        Electors(as_user(&server, &["~*", "+@all", "resetchannels", &format!("&{key}:wake")]), "job".into());
-    let [leader, next] = [0, 1].map(|priority| electors.add(priority));
-    expect_listeners(&mut server.admin(), &key, 2);
-    stop(&leader);
-    leads(&next);
-    assert_eq!(next.status().counters.errors, 0);
-}
-
-#[test]
 #[ignore = "slow"]
 fn a_rolling_deploy_with_a_rising_priority_changes_the_leader_once() {
     let (server, mut random) = (Server::start(), StdRng::seed_from_u64(1));

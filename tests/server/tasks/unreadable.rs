@@ -142,20 +142,6 @@ fn a_lock_value_from_another_producer_does_not_make_a_task_unique() {
     }
 }
 
-/// Version 0.1.3 takes a coalescing task with `is_unstarted` for the latest of its key.
-#[test]
-fn a_refused_task_does_not_look_new_to_older_releases() {
-    let fixture = QueueFixture::new("refused-counts");
-    let runner = fixture.builder().task("note", noting::<u32>().0).start().expect("it starts");
-    let mut commands = fixture.server.monitor(CAP);
-    let task = Task::<String>::new("note");
-    task.prepare(runner.client()).expires_at(SystemTime::now() + HOUR).send("a").expect("it is dispatched");
-
-    let retry = commands.find(|command| command.contains(r#"] "ZADD""#) && command.contains("unreadable_ms"));
-    let retry = retry.expect("it is refused");
-    assert!(!retry.contains("is_unstarted"), "{retry}");
-}
-
 #[test]
 fn a_refused_task_does_not_run_after_a_later_one_with_its_coalescing_key() {
     let fixture = QueueFixture::new("refused-stale");
@@ -246,16 +232,6 @@ fn a_refused_task_keeps_a_bounded_number_of_coalescing_keys() {
         100..=1000 => Ok(()),
         count => Err(count),
     });
-}
-
-/// Older releases do not coalesce a task that has such a record.
-#[test]
-fn a_refusal_leaves_no_record_among_the_limits() {
-    let fixture = QueueFixture::new("refused-unrecorded");
-    let old = fixture.builder().task(coalescing::<u32>(), noting::<u32>().0).start().expect("it starts");
-    Task::<String>::new("note").dispatch(old.client(), "unreadable").expect("it is dispatched");
-    wait_until(|| fixture.retry_count() == 1);
-    assert_eq!(fixture.server.command(&["KEYS", "*:limit*"]).list(), []);
 }
 
 /// A task whose payloads all have the same key.

@@ -4,8 +4,7 @@
 //! below it after two instances have led on two servers, or after the store has lost its data while its clock is behind.
 //!
 //! When a fence or the store's answer shows that, this instance *raises* the floor in the store. The store then asks a leader
-//! with a smaller token to resign, and gives the next term a larger one, whichever instance wins it. Only a version before
-//! 0.1.6 can still win below the floor, and then keeps its term.
+//! with a smaller token to resign, and gives the next term a larger one, whichever instance wins it.
 
 use std::time::Duration;
 

@@ -307,10 +307,6 @@ impl GroupKeys {
         }
         let floor = floor.max(self.floor.unwrap_or(0));
         if let Answer::Held(HeldLease { token: Some(token), .. }) = self.look(now) {
-            // Each floor ends only one term, as `raise_floor.lua` explains.
-            if self.floor == Some(floor) {
-                return Answer::Recorded;
-            }
             // The leader still needs its token to renew during its clean-up.
             self.floor = Some(floor);
             self.resign = Some(token);

@@ -5,7 +5,7 @@
 
 use crate::election::model::{Group, keys, parse_token};
 use crate::election::store::{Listener, ListenerEvent};
-use crate::redis::{CallError, Deadline, ErrorClass, Outcome, PubSubEvent, Subscription, Waker};
+use crate::redis::{CallError, Deadline, PubSubEvent, Subscription, Waker};
 
 #[derive(Debug)]
 pub(super) struct RedisListener {
@@ -36,13 +36,8 @@ impl Listener for RedisListener {
                         return Ok(event);
                     }
                 }
-                // An ACL may allow only the release channel. Retry without the candidate's own channel, which only
-                // gives a successor a head start.
-                Err(error) if is_refused_permanently(&error) && self.channels.len() > 1 => {
-                    self.channels.truncate(1);
-                }
                 Err(error) => {
-                    // The next connection tries all channels again.
+                    // The next call chooses the node again.
                     self.channels.clear();
                     return Err(error);
                 }
@@ -57,10 +52,6 @@ impl Listener for RedisListener {
     fn waker(&self) -> Waker {
         self.subscription.waker()
     }
-}
-
-fn is_refused_permanently(error: &CallError) -> bool {
-    error.outcome() == Outcome::Refused && error.class() == ErrorClass::Permanent
 }
 
 fn release_channel(group: &Group) -> String {

@@ -12,11 +12,8 @@ local function parse_averages(fields)
   if not micros then return nil, {} end
 
   local rounds = {}
-  -- Older releases update only `average`, and then the rounds are outdated.
-  if string.match(fields[2] or '', '^%d+') == micros then
-    for at, runs, total in string.gmatch(fields[2], ',(%d+) ([1-9]%d*) (%d+)') do
-      table.insert(rounds, {at = tonumber(at), runs = tonumber(runs), micros = tonumber(total)})
-    end
+  for at, runs, total in string.gmatch(fields[2] or '', ',(%d+) ([1-9]%d*) (%d+)') do
+    table.insert(rounds, {at = tonumber(at), runs = tonumber(runs), micros = tonumber(total)})
   end
   return {micros = tonumber(micros), weight = tonumber(weight)}, rounds
 end

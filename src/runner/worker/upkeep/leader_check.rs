@@ -101,16 +101,12 @@ fn waiting_queue<'a>(
     instance: &'a Instance,
     connection: &mut BoundedConnection,
 ) -> Result<Option<&'a str>, Error> {
-    // A Go leader serves one queue. At best that is this instance's main queue, and only if Go can have such a queue.
-    let main = &instance.store;
-    let may_know_main = main.options.suits_go(&main.keys.group);
-    for (queue, _) in &instance.schedules {
-        if queue.name != main.name || !may_know_main {
-            return Ok(Some(&queue.name));
-        }
+    // A Go leader runs none of our schedules.
+    if let Some((queue, _)) = instance.schedules.first() {
+        return Ok(Some(&queue.name));
     }
 
-    // A Go leader also moves only the group's shared set of delayed tasks, and no queue's own.
+    // It moves only the group's shared set of delayed tasks, and no queue's own.
     for queue in instance.stores() {
         if queue.session(connection).delayed().has_own()? {
             return Ok(Some(&queue.name));

@@ -448,8 +448,7 @@ impl Election {
     fn log_leader_below_floor(&self, token: u64, floor: u64) {
         let message = format!(
             "the leader's token {token} is below an earlier term's {floor}, so a fence may reject its writes; a failover or a \
-             loss of data can cause that; the group replaces its leader once, so if this message repeats, hand over to an \
-             instance of 0.1.6 or later"
+             loss of data can cause that; the leader is asked to resign, and the next term gets a larger token"
         );
         self.handle.log_counted(Topic::LeaderBelowFloor, &message);
     }

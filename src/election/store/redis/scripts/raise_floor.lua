@@ -19,8 +19,6 @@ if (tonumber(token) or 0) >= tonumber(floor) then return {'recorded'} end
 if (tonumber(recorded) or 0) > tonumber(floor) then floor = recorded end
 
 if token and holder and holder == last_holder and not is_parked(holder) then
-  -- Each floor ends only one term. Older versions ignore it when they win, and would be asked to resign for ever.
-  if floor == recorded then return {'recorded'} end
   -- The leader still needs its token to renew during its clean-up. Its release, or the next win, applies the floor.
   redis.call('HSET', term_key, 'floor', floor, 'resign', token)
 elseif holder and not token then
