@@ -113,7 +113,7 @@ pub(crate) fn start_log(level: &str) {
 }
 
 /// For a process that stays up. At the level info, it keeps a *full log*: each scheduled run has its lines, and all
-/// messages have the log's format. Otherwise they keep the format that scripts know.
+/// messages have the log's format. Otherwise they begin with `taskrunner: `.
 pub(crate) fn allow_full_log() {
     IS_FULL_LOG.store(log::log_enabled!(target: RUNS_TARGET, Level::Info), Ordering::Relaxed);
 }

@@ -26,7 +26,7 @@ pub enum JobControl {
 ///
 /// # Errors
 ///
-/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) if no instance of this version
+/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) if no instance
 /// has followed a schedule in this group, or if the job to run was removed from its crontab.
 pub fn control_job(
     store: &(impl IntoLeaseStore + ?Sized),
@@ -46,7 +46,7 @@ pub fn control_job(
             )));
         }
         return Err(Error::options(format!(
-            "group {group:?} has no scheduled command, or its leader is of an older version; a job of a crontab is GROUP/JOB"
+            "group {group:?} has no scheduled command, or its leader does not run it; a job of a crontab is GROUP/JOB"
         )));
     }
     let (now, run) = (status.now, record.last_start());

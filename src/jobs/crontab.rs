@@ -26,7 +26,7 @@ const ENTRY_LASTS: Duration = Duration::from_secs(30);
 /// For how long the files may differ.
 const DEPLOY: Duration = Duration::from_secs(60);
 
-/// The record of a crontab. Some of it is public only because the tests of releases use it.
+/// The record of a crontab. Some of it is public only for the integration tests.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "a monitor reads only some fields"))]

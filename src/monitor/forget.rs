@@ -17,7 +17,7 @@ impl Monitor {
     /// # Errors
     ///
     /// The group has a live instance, another task or a stored schedule, or Redis has failed. It is safe to repeat.
-    // Public only because the tests of releases use it.
+    // Public only for the integration tests.
     #[doc(hidden)]
     pub fn forget(&self, name: &str) -> Result<Vec<String>, Error> {
         let in_use = |uses: &str| Error::options(format!("group {name:?} is still in use: it has {uses}"));
@@ -30,7 +30,7 @@ impl Monitor {
         let mut orphans = GroupOrphans::default();
         if has_queues {
             let client = self.client(name)?;
-            // This adds the default queue, which Go and older producers do not register.
+            // This adds the default queue, which Go producers do not register.
             group.queues = client.inspector().queue_snapshots(None)?;
             if !is_live(group) {
                 orphans = GroupOrphans::take_from(&client, &mut group.queues)?;

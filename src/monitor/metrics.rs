@@ -68,7 +68,7 @@ fn shard_standbys(groups: &[GroupSnapshot]) -> BTreeMap<String, usize> {
     let mut by_name = BTreeMap::new();
     let crontabs = BTreeSet::from_iter(groups.iter().filter_map(GroupSnapshot::crontab_name));
     for group in groups {
-        // Up to 0.1.4, only a crontab's jobs had a series. A new 0 would set off alerts on `< 1` that name no group.
+        // Plain shards without a standby have no series, since a 0 would set off alerts on `< 1` that name no group.
         if let Some(found) = &group.shards
             && (found.standbys() > 0 || crontabs.contains(group.name()))
         {

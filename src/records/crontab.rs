@@ -16,7 +16,7 @@ pub(crate) struct Edition {
     /// A digest of its jobs.
     pub(crate) file: String,
     pub(crate) recorded_at: SystemTime,
-    /// A machine that starts with an older file does not replace it. `None` if an older release has recorded it, or if its
+    /// A machine that starts with an older file does not replace it. `None` in a record of an older format, or if its
     /// last machine has stopped, which may be a rollback.
     pub(crate) changed_at: Option<SystemTime>,
 }
@@ -39,7 +39,7 @@ pub struct CatalogEntry {
     pub(crate) job: u64,
     pub(crate) since: Option<SystemTime>,
     pub removed_at: Option<SystemTime>,
-    /// Whether only a guessed rollback has removed the job, so that somebody may still want it. Older releases ignore this.
+    /// Whether only a guessed rollback has removed the job, so that somebody may still want it.
     pub(crate) is_missing: bool,
 }
 
@@ -131,7 +131,7 @@ impl Parse for Edition {
 
 impl Encode for Edition {
     fn encode(&self) -> String {
-        // Without that time, it must stay as an older release wrote it.
+        // Without that time, it must encode as it was read.
         let changed_at = self.changed_at.map(|at| format!(" {}", at.encode())).unwrap_or_default();
         format!("{} {}{changed_at}", self.file, self.recorded_at.encode())
     }

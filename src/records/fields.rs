@@ -113,7 +113,7 @@ fields! { of_roster:
     SHARDS: Vec<String> = "shards",
 }
 
-/// It begins with the number of its run, since older versions overwrite only the run.
+/// It begins with the number of its run, so that it is not taken for a later run's.
 pub(super) type Output = (u64, String);
 /// The start time of the run that the field refers to. The field is ignored once a later run has started.
 type RunStart = SystemTime;

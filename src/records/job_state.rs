@@ -11,7 +11,7 @@ use crate::election::Leader;
 /// A standby repeats its disagreement three times as often.
 const DISAGREEMENT_LASTS: Duration = Duration::from_secs(30);
 
-/// The rest of a job's record. Some of it is public only because the tests of releases use it.
+/// The rest of a job's record. Some of it is public only for the integration tests.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -43,7 +43,7 @@ impl JobState {
         self.declared.as_ref().is_some_and(|(_, id)| id.is_empty())
     }
 
-    /// A leader of an older release declares nothing, and ignores all requests.
+    /// A leader that runs no scheduled command declares nothing, and ignores all requests.
     pub(crate) fn is_obeyed_by(&self, leader: Option<&Leader>) -> bool {
         let has_declared = |leader: &Leader| self.declared.as_ref().is_some_and(|(_, id)| *id == leader.id);
         !self.is_embedded() && leader.is_none_or(has_declared)

@@ -1,4 +1,4 @@
-//! What remains known of a sharded group after its last member. Older releases do not record it.
+//! What remains known of a sharded group after its last member.
 
 use std::time::SystemTime;
 

@@ -21,7 +21,7 @@ const MAX_CLOCK_ERROR: Duration = Duration::from_secs(60 * 60);
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GroupStatus {
-    /// The group's name. In a [list](super::groups), it is `None` if only Go instances or older versions took part.
+    /// The group's name. In a [list](super::groups), it is `None` if no instance has recorded it, as Go instances do not.
     pub name: Option<String>,
     /// What the group is used for, if an instance has recorded that.
     pub kind: Option<GroupKind>,
@@ -61,8 +61,8 @@ pub struct GroupStatus {
     pub job: JobState,
     /// Why the group could not be read, in which case only its lease key is known. Only a `Monitor` lists such groups.
     pub error: Option<String>,
-    /// The live candidates that do not lead, sorted by id; at most [`Standby::MAX_LISTED`]. Go instances and older
-    /// releases are not listed. One that has stopped or crashed disappears within two ttls.
+    /// The live candidates that do not lead, sorted by id; at most [`Standby::MAX_LISTED`]. Go instances are not
+    /// listed. One that has stopped or crashed disappears within two ttls.
     pub standbys: Vec<Standby>,
     /// How many standbys a crontab's job has, if the crontab's machines have been read.
     pub(crate) job_standbys: Option<usize>,
@@ -210,7 +210,7 @@ impl RawRecord {
         let mut terms =
             Vec::from_iter(self.recent(fields::TERMS).filter_map(|it| self.get(fields::term(it))));
         terms.iter_mut().filter(|it| Some(it.token) == self.current_token()).for_each(|it| it.end = None);
-        // Older versions leave only their latest term. So do shards, which record no reason for its end.
+        // Formats 1 and 2 have only the latest term. So do shards, which record no reason for its end.
         if let Some(latest) = self.latest_term().filter(|term| term.end.is_none() || !keys::is_shard(key))
             && terms.first().is_none_or(|newest| newest.token != latest.token)
         {
@@ -253,7 +253,7 @@ impl RawRecord {
         self.get(fields::SCHEDULE).filter(|it| !it.is_empty())
     }
 
-    /// Older versions record only when a completed `once_per` run was requested, in the field `run`. That counts as a
+    /// Format 2 records only when a completed `once_per` run was requested, in the field `run`. That counts as a
     /// success unless the run is in the log, which knows whether it failed and was merely marked as done. The start
     /// of the next run stores this result, and notes in `run_seen` that it has.
     pub(crate) fn last_success(&self) -> Option<SystemTime> {

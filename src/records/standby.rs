@@ -95,7 +95,7 @@ pub(crate) fn standby_metrics(group: &str, count: usize, standbys: &[Standby]) -
             .or_default() += 1;
     }
     let (mut text, metric) = (MetricsText::new(group), "taskrunner_group_standby_instances");
-    let help = "Live candidates that do not lead, up to 32. Go instances and older releases are not counted.";
+    let help = "Live candidates that do not lead, up to 32. Go instances are not counted.";
     text.gauge("taskrunner_group_standbys", help, count.min(Standby::MAX_LISTED));
     text.family(metric, "gauge", "Standbys by name, metadata and any priority.");
     for ((name, metadata, priority), count) in counts {

@@ -8,26 +8,21 @@
 //! A subject's Lua is beside its Rust, and the steps that only a cluster needs are in its folder's `cluster.rs`. `includes/` has
 //! the Lua that several subjects share.
 //!
-//! # Beside Go and releases before 9215a0f
+//! # Beside Go instances
 //!
-//! - They run an admitted task, but do not admit the next. A current instance does, after a second or two, or up to a minute
-//!   after a long task. After a crash, 9215a0f can exceed a fast rate by one more burst.
+//! - They run an admitted task, but do not admit the next. A Rust instance does, after a second or two, or up to a minute
+//!   after a long task.
 //! - Their ids count up from the stream's last one, so another queue or primary can repeat them.
 //! - Their delayed tasks go to the leader's main queue, and are purged with it. If the runners' main queues differ, each counts
 //!   them, and none purges them.
-//! - Their leader's queue is taken to be the main queue of the current runners. While none runs, it is the client's, provided
+//! - Their leader's queue is taken to be the main queue of the Rust runners. While none runs, it is the client's, provided
 //!   that this is `Queue::default()` or comes from `Queue::new`.
 //! - Their locks have no scope. If two groups use the same task name and key, such a producer blocks both and is blocked by
 //!   either. It can also duplicate a task that was dispatched while the other group held the lock.
-//! - On a cluster, if the leader dies between locking and adding a delayed or periodic unique task, a successor of 4f39bc6 drops
-//!   it as a duplicate. A deposed leader of 9215a0f or earlier can add a delayed task twice if the stream's prefix is not the
-//!   group's name.
-//! - An anonymous declaration of a schedule by 4f39bc6 counts for 75 s while any of its instances is alive.
 //! - A failure in Go looks like a crash, and Go counts from zero after each retry that Rust schedules. Rust instances reclaim
 //!   and end the tasks that Go has given up on. Entries fetched by a killed Go instance count as waiting.
 //! - They record no group name, so their group is listed under its lease key, and as idle without a leader. The history has no
-//!   Go terms, and only the last of an older release's consecutive terms. Its last completed `--once-per` run counts as a
-//!   success, even if it failed under `--on-failure skip`.
+//!   Go terms.
 
 mod coalesce;
 mod connection;

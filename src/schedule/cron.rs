@@ -9,7 +9,7 @@ const HIGHEST: [u8; 5] = [59, 59, 23, 31, 12];
 const SIZES: [u64; 6] = [60, 60, 24, 31, 12, 7];
 const NAMES: [&str; 7] = ["second", "minute", "hour", "day", "month", "day of the week", "year"];
 
-/// Rewrites an expression in croner's dialect. That form is stored, so that a leader of any release can read it.
+/// Rewrites an expression in croner's dialect. That is the stored form.
 pub(super) fn normalize(expression: &str, zone: &str) -> Result<String, String> {
     let mut fields: Vec<_> = expression.split_whitespace().collect();
     if let Some(("CRON_TZ" | "TZ", named)) = fields.first().and_then(|first| first.split_once('=')) {

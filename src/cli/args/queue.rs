@@ -57,11 +57,11 @@ pub(crate) enum QueueCommand {
     #[command(mut_arg("queue", |queue| queue.required(true).help("The queue's name; the default queue is called `queue`")))]
     Purge(PurgeOptions),
 
-    /// Move the tasks that limits hold back into the queue, after a rollback
+    /// Move the tasks that limits hold back into the queue, without their limits
     #[command(after_long_help = control::ADMIT_NOTES)]
     Admit(AdmitOptions),
 
-    /// Free the tasks that Go instances or older releases cannot see
+    /// Free the tasks that Go instances cannot see
     #[command(after_long_help = control::HAND_OVER_NOTES, mut_arg("queue", all_by_default))]
     HandOver(QueueOptions),
 

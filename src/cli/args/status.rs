@@ -51,9 +51,9 @@ pub(crate) struct GroupsOptions {
 pub(super) const NOTES: &str = "\
 The holder of the lease is the leader. A Go TaskRunner leader has no token.
 A standby is a live candidate that does not lead. One that has stopped or
-crashed disappears within two ttls. Go instances and older releases cannot be
-counted as standbys. With shards or a crontab, --min-standbys is how many
-instances the group must be able to lose.
+crashed disappears within two ttls. Go instances cannot be counted as standbys.
+With shards or a crontab, --min-standbys is how many instances the group must be
+able to lose.
 Times are in UTC, by the Redis server's clock.
 
 Exit status:

@@ -17,7 +17,7 @@ use crate::runner::Monitor;
 const CHECK_FAILED: u8 = 3;
 const NAME_WIDTH: usize = 9;
 /// Not for jobs, which Go instances do not run.
-const UNCOUNTED: &str = "Go instances and older releases cannot be counted";
+const UNCOUNTED: &str = "Go instances cannot be counted";
 
 pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
     let group = options.target.group.as_str();

@@ -136,7 +136,7 @@ impl<'a> CatalogSync<'a> {
                 "for over a minute, {text}; copy the right file to every machine and reload, or add --commands-differ"
             ));
         }
-        // A machine of an older release has no entry, and may still have the job.
+        // A machine that has not written its entry yet may still have the job.
         if all_agree
             && record.is_newest(&self.file.digest)
             && !self.to_retire.is_empty()

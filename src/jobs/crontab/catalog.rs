@@ -25,7 +25,7 @@ pub(crate) struct Listing {
 pub(crate) struct Catalog(pub(crate) Vec<Entry>);
 
 impl Catalog {
-    /// The catalog of a crontab that has none. An older release may have run its jobs.
+    /// The catalog of a crontab that has none. Its jobs may have run, since format 4 has no catalog.
     pub(crate) fn first(file: &[Listed]) -> Self {
         Self(
             (0..)

@@ -11,7 +11,7 @@ use crate::lua::constants::RING_SIZE;
 use crate::records::fields::*;
 use crate::records::store::RawRecord;
 
-// The hidden methods are public only because the tests of releases use them.
+// The hidden methods are public only for the integration tests.
 impl RunLog {
     /// The log of a job of this crontab, on the same connection.
     #[must_use]

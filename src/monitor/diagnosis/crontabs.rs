@@ -158,7 +158,7 @@ fn failing_machine(group: &GroupSnapshot, crontab: &CrontabRecord, id: &str) -> 
     let mut problem = Problem::warning(ProblemKind::FailingInstance, summary)
         .cause("The same jobs succeed on other machines, which have taken them over.")
         .advice("Read its log, fix the cause, and restart taskrunner there.");
-    // Older releases record no details.
+    // Older formats have no details.
     let Some(failure) = crontab.failures.iter().find(|it| it.machine == id) else { return problem };
     problem.cause += &format!(" The first was {}/{}.", group.name(), failure.job);
     problem.since(failure.since).error(&failure.error)

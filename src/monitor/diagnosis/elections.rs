@@ -21,7 +21,7 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     let term = group.last_term.as_ref();
     let vacant_for = term.and_then(|term| group.status.now.duration_since(term.ended_at?).ok());
     let was_stopped = term.is_some_and(|term| term.end == Some(TermEnd::Released(Reason::Stopped)));
-    // Go and older releases record too little to tell an idle group from a broken one.
+    // Go and formats 1 and 2 record too little to tell an idle group from a broken one.
     if group.status.name.is_none() || was_stopped && vacant_for > Some(RETIRED_AFTER) {
         return Vec::new();
     }

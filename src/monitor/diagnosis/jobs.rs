@@ -162,7 +162,7 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     Some(problem.advice(advice).command(GroupAction::ShowHistory.command(group.name())))
 }
 
-/// About when the machine of the last run has died. `None` if the record does not say, as with older releases.
+/// About when the machine of the last run has died. `None` if the record does not say, as in older formats.
 fn last_alive(status: &GroupStatus, run: &RunRecord) -> Option<SystemTime> {
     // A schedule's later leaders renew the lease without starting a run.
     let has_had_other_leader = status.job.declared.as_ref().is_some_and(|(_, id)| *id != run.instance);
@@ -359,10 +359,10 @@ pub(super) fn paused(group: &GroupSnapshot) -> Option<Problem> {
         Some(leader) => {
             Problem::warning(ProblemKind::Paused, format!("The pause of job {name} is not in force"))
                 .cause(format!(
-                    "Its leader, {}, is of an older release or runs no scheduled command, and ignores it.",
+                    "Its leader, {}, runs no scheduled command, and ignores it.",
                     instance_name(&leader.id)
                 ))
-                .advice("Upgrade or stop that instance, or end the pause:")
+                .advice("Stop that instance, or end the pause:")
         }
         None => Problem::warning(ProblemKind::Paused, format!("Job {name} is paused"))
             .cause("Its due times are skipped.")

@@ -138,7 +138,7 @@ impl Inspector {
     /// Stops the group from starting this queue's tasks until it is [resumed](Self::resume), even across restarts.
     /// Running tasks finish, and dispatching still works. Returns false if it was paused already.
     ///
-    /// Go instances and older releases ignore a pause.
+    /// Go instances ignore a pause.
     ///
     /// # Errors
     ///
@@ -199,12 +199,12 @@ impl Inspector {
         self.with_queue(queue, |queue| queue.purge(states, &mut progress))
     }
 
-    /// Moves the tasks that [limits](crate::guide::rate_limits) hold back into the queue. Use it after a rollback to a
-    /// release without limits, which cannot see them. Returns how many it moved, and passes the number so far to
+    /// Moves the tasks that [limits](crate::guide::rate_limits) hold back into the queue. Use it if no worker has
+    /// their definition any more, or only Go instances are left. Returns how many it moved, and passes the number so far to
     /// `progress` after each step of up to 1,000.
     ///
-    /// Workers then run these tasks as fast as they can, in any order. Roll back the producers first, or some tasks may
-    /// remain.
+    /// Workers then run these tasks as fast as they can, in any order. Remove the limits from the producers first, or
+    /// some tasks may remain.
     ///
     /// # Errors
     ///
@@ -214,12 +214,12 @@ impl Inspector {
         self.with_queue(queue, |queue| queue.session.limits().admit_all(&mut progress))
     }
 
-    /// Moves a queue's [stranded tasks](crate::guide::upgrading#stranded-tasks) to where Go instances and older releases can
-    /// see them, and returns how many. No delayed task runs early.
+    /// Moves a queue's [stranded tasks](crate::guide::from_go#stranded-tasks) to where Go instances can see them, and returns
+    /// how many. No delayed task runs early.
     ///
-    /// It always enqueues stranded delayed tasks that are due, and forwards the outbox. If only Go instances or releases without
-    /// limits are running, it also does what [`admit_all`](Self::admit_all) does, gives the main queue's later delayed tasks to
-    /// the leader that is left, and without any Rust instance retries the failing tasks at once.
+    /// It always enqueues stranded delayed tasks that are due, and forwards the outbox. If only Go instances are running,
+    /// it also does what [`admit_all`](Self::admit_all) does, gives the main queue's later delayed tasks to the Go leader, and
+    /// retries the failing tasks at once.
     ///
     /// # Errors
     ///

@@ -40,7 +40,7 @@ fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Opt
         problem.cause += " These were the attempts of one task, so its payload may be the cause. \
                           The next success of this name clears this.";
     }
-    // Older releases do not count their errors.
+    // A streak that is derived from an older format has no error.
     let example = retry.map(|wait| &*wait.error).or_else(|| dead?.latest.error.as_deref());
     let example = example.filter(|_| streak.error.is_empty());
     let problem = problem.about(name).error(example.map_or(&*streak.error, cause));

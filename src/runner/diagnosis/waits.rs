@@ -38,7 +38,7 @@ fn holds_up_all_tasks(problem: &Problem) -> bool {
     matches!(problem.kind, Paused | NoWorkers | Stalled | Backlog | Stranded) && problem.task_name.is_none()
 }
 
-/// Go and the oldest releases record no runs, and a user may lack the permission to read them.
+/// Go records no runs, and a user may lack the permission to read them.
 fn has_history(queue: &QueueView<'_>) -> bool {
     let mut points = queue.details.history.iter().flat_map(|history| &history.points);
     points.any(|point| point.succeeded.is_some())

@@ -155,8 +155,8 @@ impl Search {
         }
 
         // One pass can miss a member that moves, so a batch counts as swept only if two in a row have seen none. The
-        // report tells the batch to stop waiting for members in this queue. It is repeated after each pass, since an
-        // instance of release 9215a0f drops it when it forwards the outbox.
+        // report tells the batch to stop waiting for members in this queue. It is repeated after each pass, since a
+        // failover can lose it.
         let batches = self.cancelled.keys().filter(|id| is_batch_id(id));
         let unseen_now = HashSet::from_iter(batches.filter(|id| !pass.seen.contains(*id)).cloned());
         let swept = Vec::from_iter(unseen_now.intersection(&self.unseen));

@@ -1,6 +1,6 @@
 //! When the leader migrates the legacy queue, and what it logs about it.
 //!
-//! The *legacy queue* is the stream `default:queue`, which older releases use by default. A *survey* finds out what the group
+//! The *legacy queue* is the stream `default:queue`, the default of format 1. A *survey* finds out what the group
 //! has left there, and who still uses it. The leader moves that to the group's own queue, unless an instance still uses it or
 //! its ownership is unclear. In the latter case an operator has to run the migration.
 
@@ -11,7 +11,7 @@ use crate::base::{Instant, log};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::{ChoreError, ChoreFence, LegacyQueue, Migrated, MigrationStore, is_denied};
 
-/// How often to check while old instances or producers are active.
+/// How often to check while instances or producers use the legacy queue.
 const CHECK_ACTIVE_EVERY: Duration = Duration::from_secs(1);
 /// How often to check a drained stream, one that waits for an operator, or after an error.
 const CHECK_IDLE_EVERY: Duration = Duration::from_secs(5);
@@ -105,9 +105,9 @@ impl Migrator {
 
         Ok(match survey.left {
             _ if !self.is_relevant => CHECK_ABSENT_EVERY,
-            // The leader can take the rest by itself, as soon as no old instance uses it.
+            // The leader can take the rest by itself, as soon as no instance uses it.
             Some(left) if !left.needs_operator() => CHECK_ACTIVE_EVERY,
-            // It is drained, but something was migrated lately, so old producers may still be adding tasks.
+            // It is drained, but something was migrated lately, so producers may still be adding tasks.
             None if self.has_logged_lately() => CHECK_ACTIVE_EVERY,
             _ => CHECK_IDLE_EVERY,
         })
@@ -151,7 +151,7 @@ impl Migrator {
             return;
         }
 
-        // An instance that still uses it is normal during a rolling upgrade, and worth a warning only if that lasts.
+        // An instance that still uses it is normal during a deploy, and worth a warning only if that lasts.
         let group = &chores.store.keys.group;
         if !needs_operator && self.waiting_logged.is_none() {
             log::info!("group {group:?}: {left}");

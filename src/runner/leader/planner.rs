@@ -109,7 +109,7 @@ pub(super) struct Router {
 }
 
 impl Router {
-    /// For the shared set, this may take a call, to find the queue that older producers mean.
+    /// For the shared set, this may take a call, to find the queue that Go producers mean.
     pub(super) fn new(term: &mut LeaderTerm<'_>, set: DelayedSet) -> Result<Self, Error> {
         let mut router = Self::of(term.chores, term.store(), set);
         if set == DelayedSet::Shared {

@@ -1,6 +1,6 @@
 //! Deletes the dead letters that exceed the retention limits, and reports them.
 //!
-//! By default the retention *spares* the letters that the oldest releases wrote: they are neither deleted nor counted towards
+//! By default the retention *spares* the letters of format 1: they are neither deleted nor counted towards
 //! the limit. The cursor remembers where they end, and how many there are.
 
 use std::collections::BTreeMap;

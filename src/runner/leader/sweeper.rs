@@ -1,4 +1,4 @@
-//! Removes the index entries of tasks that a Go instance or an older release has ended.
+//! Removes the index entries of tasks that a Go instance has ended.
 
 use std::time::Duration;
 

@@ -21,11 +21,10 @@ pub(crate) struct Counts {
     /// expire, although it names its group.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_unstarted: bool,
-    /// Like `is_unstarted`, after an instance could not read the payload. Older releases ignore it. With `is_unstarted`, they
-    /// would let a coalescing task replace a later one.
+    /// Like `is_unstarted`, after an instance could not read the payload. It is a separate flag in the stored format.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) is_only_refused: bool,
-    /// Keeps the task's order within its key until an instance can read that key. Older releases ignore it.
+    /// Keeps the task's order within its key until an instance can read that key.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) first_refusal: Option<Arrival>,
     /// Set once the task has failed permanently and the callback for failed tasks has failed, too.
@@ -45,7 +44,7 @@ pub(crate) struct Arrival {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 pub(crate) struct GivenUp {
     pub(crate) callback_tries: u32,
-    /// High enough to keep older releases, which ignore these counts, from running the task again.
+    /// The value of the field `retry`: at least the last attempt, plus the tries of the callback.
     stored_attempts: u32,
     kind: String,
     error: String,
@@ -59,8 +58,8 @@ const KINDS: [(ErrorKind, &str); 3] = [
 ];
 
 impl Counts {
-    /// Reads the field of an entry whose task has had `attempts`. Older releases copy the field without updating it, so
-    /// it is ignored if its attempts differ.
+    /// Reads the field of an entry whose task has had `attempts`. In older formats it can be a copy from an earlier
+    /// attempt, so it is ignored if its attempts differ.
     pub(super) fn parse(field: Option<&[u8]>, attempts: u32) -> Self {
         let stored = field.and_then(|field| serde_json::from_slice::<Self>(field).ok());
         stored

@@ -67,7 +67,7 @@ pub(crate) struct RunReport {
     /// It ignores its timeout or cancellation, or has no timeout and has outlasted `hung_after`.
     pub(crate) is_hung: bool,
     /// For how long its progress and checkpoint have stayed the same, which is its age if they never changed. `None` until it
-    /// repeats a report, and from instances before 0.1.3.
+    /// repeats a report.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) unchanged_ms: Option<u64>,
 }

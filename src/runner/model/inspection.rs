@@ -109,8 +109,7 @@ pub struct TaskInfo {
     pub due: Option<SystemTime>,
     /// The [host](InstanceInfo::host) that has fetched a running task.
     pub host: Option<String>,
-    /// When a running task began. It is known once the run has lasted a few seconds, and never for Go instances and
-    /// older releases.
+    /// When a running task began. It is known once the run has lasted a few seconds, and never for Go instances.
     pub started: Option<SystemTime>,
     /// A dead letter's [own id](super::DeadLetter::id).
     pub dead_letter_id: Option<String>,

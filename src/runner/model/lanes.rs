@@ -4,7 +4,7 @@
 ///
 /// Each is a line: `<count> <period in µs, or 0> <burst> <task><tab><position><key as JSON>`. From `<task>` on, that is the
 /// lane's name, and without the key, the limit's name. For a task that coalesces, the line
-/// `coalesce <quiet time in ms>,<its maximum>` comes first, which the scripts of 9215a0f skip.
+/// `coalesce <quiet time in ms>,<its maximum>` comes first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LaneList(pub(super) String);
 

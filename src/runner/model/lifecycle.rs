@@ -126,14 +126,14 @@ pub(crate) struct RetryLimits {
 pub(crate) const MIN_CRASHES: u32 = 3;
 /// How long a task waits for an instance that knows it and can read its payload, before it is given up.
 pub(crate) const UNKNOWN_TASK_WAIT: Duration = Duration::from_secs(60 * 60);
-/// The range of the pauses before an unreadable payload is offered again. They grow slowly, since busy instances and
-/// older releases get it only by chance.
+/// The range of the pauses before an unreadable payload is offered again. They grow slowly, since a busy instance
+/// gets it only by chance.
 const SHORTEST_OFFER_MS: u64 = 100;
 pub(crate) const LONGEST_OFFER_MS: u64 = 60_000;
 
 impl RetryLimits {
-    /// The last attempt that runs the task: its tries, and some more for crashes. Older releases count the callback's
-    /// tries as later attempts, so the formula is part of the stored format.
+    /// The last attempt that runs the task: its tries, and some more for crashes. The callback's tries are stored as
+    /// later attempts, so the formula is part of the stored format.
     pub(crate) fn last_attempt(self) -> u32 {
         self.retries.saturating_add(1).saturating_add(MIN_CRASHES.max(self.callback_tries.saturating_sub(1)))
     }
@@ -288,7 +288,7 @@ mod tests {
             let Transition::Retry(Some(LATER), stored) = next(Permanent, counts, Some(false)) else {
                 panic!("no retry")
             };
-            assert!(stored.stored_attempts() >= LIMITS.last_attempt(), "an older release would run it");
+            assert!(stored.stored_attempts() >= LIMITS.last_attempt(), "it is stored as given up");
             counts = redelivered(&stored);
         }
         let error = counts.given_up.as_ref().expect("it was given up").error();
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_that_an_older_release_has_copied_are_ignored() {
+    fn counts_of_an_earlier_attempt_are_ignored() {
         let field = counts(3, 2).to_field().expect("there are crashes");
         assert_eq!(Counts::parse(Some(field.as_bytes()), 3), counts(3, 2));
         assert_eq!(Counts::parse(Some(field.as_bytes()), 0), counts(0, 0));

@@ -77,7 +77,7 @@ pub(crate) struct TaskMessage<'a> {
     pub(crate) reservation_timeout: i64,
     #[serde(borrow, default, deserialize_with = "or_empty")]
     pub(crate) task_name: Cow<'a, str>,
-    /// Only for people to see. Go and older releases ignore it.
+    /// Only for people to see. Go ignores it.
     #[serde(default, deserialize_with = "or_ignored", skip_serializing_if = "Option::is_none")]
     pub(crate) idempotency_key: Option<String>,
     /// By when the task has to start, in Unix ms.
@@ -168,7 +168,7 @@ impl UniqueLock {
         format!("@{}", base32::encode(Rfc4648 { padding: false }, &digest[..10]))
     }
 
-    /// The scope in the value. Go and older releases write none.
+    /// The scope in the value. Go writes none.
     pub(crate) fn scope(&self) -> &str {
         self.value.rfind('@').map_or("", |at| &self.value[at..])
     }
@@ -194,7 +194,7 @@ pub(crate) struct DelayedMessage<'a> {
     /// Unix seconds, rounded up. The score has the exact time.
     #[serde(default, deserialize_with = "or_zero")]
     pub(crate) time: i64,
-    /// Its queue's name. Go and older releases write none, and ignore it.
+    /// Its queue's name. Go writes none, and ignores it.
     #[serde(default, deserialize_with = "or_ignored")]
     pub(crate) queue: Cow<'a, str>,
     #[serde(default, deserialize_with = "or_ignored")]

@@ -33,7 +33,7 @@ pub(crate) struct QueueLoad {
     /// The workers of each instance that serves the queue, by the instance's id. Go instances are missing, and a
     /// stopping one with `autoscale` has none.
     pub(crate) pools: BTreeMap<String, u32>,
-    /// `None` for an uncapped queue that is served alone, or by an older release.
+    /// `None` for an uncapped queue that is served alone, or whose record is of an older format.
     pub(crate) share: Option<WorkerShare>,
     /// Only autoscaling reads these.
     pub(crate) limits: Vec<LimitInfo>,

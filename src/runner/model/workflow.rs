@@ -124,7 +124,7 @@ fn group_digest(group: &str) -> u32 {
     group.bytes().fold(0x811c_9dc5, |digest, byte| (digest ^ u32::from(byte)).wrapping_mul(0x0100_0193))
 }
 
-/// Whether another group of the stream has opened this batch. The ids of release 9215a0f do not say.
+/// Whether another group of the stream has opened this batch. The ids of format 3 do not say.
 pub(crate) fn is_batch_of_other_group(id: &str, group: &str) -> bool {
     let digest = id.split('-').nth(1).and_then(|part| u32::from_str_radix(part.get(NONCE_CHARS..)?, 16).ok());
     digest.is_some_and(|digest| digest != group_digest(group))

@@ -17,7 +17,7 @@
 //! # Order
 //!
 //! `supersedes` in `order.lua` decides which of two tasks survives. A task's id tells when the server accepted its dispatch,
-//! and every release keeps the id through delays, retries and dead letters.
+//! and it keeps the id through delays, retries and dead letters.
 //!
 //! Delayed and requeued tasks reach their key through the stream, where a newer one can overtake them and end first. So the
 //! lane keeps the order of the `newest` task that has run, until the entries from before `ended_at` have ended.
@@ -29,8 +29,7 @@
 //! # Keyless tasks
 //!
 //! A task that reaches its key through the stream may meet an instance that cannot read its payload. It then leaves the stream
-//! for the retries, with its key still unknown. To keep its order, it carries its `first_refusal` in its counts. It must get no
-//! record among the limits, since older releases do not coalesce a task that has one.
+//! for the retries, with its key still unknown. To keep its order, it carries its `first_refusal` in its counts.
 //!
 //! The queue's history notes each such refusal. The keys of that name then keep their `newest` for as long as the queue has
 //! unfinished entries or retries, within the bounds in `keyless.lua`.
@@ -38,7 +37,6 @@
 //! # Waits
 //!
 //! The lane has no room before `quiet_until` (see `debounce.lua`) and `postponed_until`, and the timers of rate limits wake it.
-//! All these values are at the ends of their records, where older releases ignore and drop those that they do not know.
 
 pub(super) mod refusals;
 

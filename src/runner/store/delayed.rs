@@ -44,7 +44,7 @@ pub(crate) struct DelayedStore<'a> {
 }
 
 impl DelayedStore<'_> {
-    /// Whether the queue has delayed tasks that an older leader does not move.
+    /// Whether the queue has delayed tasks that a Go leader does not move.
     pub(crate) fn has_own(&mut self) -> Result<bool, Error> {
         self.session.any_exists(&[self.session.keys.own_delayed()])
     }

@@ -135,7 +135,7 @@ impl<'a> ChoreFence<'a> {
     /// The key that records the highest token that has written to `key`, on a cluster.
     ///
     /// Groups can share a stream and its dead letters, but their tokens are unrelated. So the group that the stream is named
-    /// after uses the plain suffix `token`, which older releases check, and any other group appends its name.
+    /// after uses the plain suffix `token`, and any other group appends its name.
     fn token_key(&self, key: &str) -> String {
         let QueueKeys { stream, dead_letters, group, .. } = self.keys;
         let is_named_after_group = stream.rsplit_once(':').is_some_and(|(prefix, _)| prefix == group);

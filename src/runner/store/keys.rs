@@ -16,12 +16,12 @@ pub(super) const LOCK_PREFIX: &str = "taskrunner:unique:";
 /// The sorted sets in which a queue's delayed tasks can wait.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum DelayedSet {
-    /// The group's set, which Go and older releases use, too.
+    /// The group's set, which Go uses, too.
     #[default]
     Shared,
     /// The queue's set, which they do not know.
     Own,
-    /// The queue's set for follow-ups and batch members. Older releases do not know it, and so cannot drop them uncounted.
+    /// The queue's set for follow-ups and batch members. Go does not know it, and so cannot drop them uncounted.
     Workflow,
 }
 
@@ -228,9 +228,9 @@ impl QueueKeys {
 
     /// The shared and the scoped key of a unique lock, which are in one slot.
     ///
-    /// Go and older releases know only the shared key, so a task takes that one if it can. It takes the scoped key if a
+    /// Go knows only the shared key, so a task takes that one if it can. It takes the scoped key if a
     /// task with another [scope](crate::runner::model::UniqueLock::scope_of) holds the shared one. Its message names the
-    /// key that it has taken, so workers of every version release the right one.
+    /// key that it has taken, so every worker releases the right one.
     pub(super) fn lock_keys(&self, name: &str, scope: &str) -> [String; 2] {
         let shared = unique_lock(name);
         // The scoped key is the shared one plus the scope. On a cluster it needs a hash tag to stay in that key's slot.

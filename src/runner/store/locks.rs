@@ -2,7 +2,7 @@
 //!
 //! A lock's *scope* is the first 10 bytes of the SHA-1 of the stream, a newline and the task's name, in base32. While
 //! another scope holds the key, a task takes it with `@<scope>` appended, and on a cluster a hash tag after `unique:`.
-//! Locks of Go and older releases have no scope, and exclude all scopes.
+//! Go's locks have no scope, and exclude all scopes.
 
 use std::iter;
 use std::time::Duration;

@@ -47,8 +47,8 @@ pub(crate) struct ServerConnections {
 }
 
 impl Queue {
-    /// Whether the Go version or an older release could have this queue: one made with [`Queue::new`], or the group's
-    /// default queue. Their leaders do not say which queue is theirs.
+    /// Whether Go instances could have this queue: one made with [`Queue::new`], or the group's default queue. Their
+    /// leader does not say which queue is theirs.
     pub(crate) fn suits_go(&self, group: &str) -> bool {
         self.has_prefix() || self.is_own(group)
     }

@@ -1,6 +1,6 @@
 //! The registry of a group's queues. Runners renew their queues with each poll, and clients those that they dispatch to.
 //!
-//! A runner's *main queue* is the first that it is configured with. Older releases and the Go version have only that one,
+//! A runner's *main queue* is the first that it is configured with. Go instances have only that one,
 //! and do not register it. A runner *serves* a queue if it runs its tasks, which it does if the queue's weight is above 0.
 
 pub(super) mod instances;
@@ -95,11 +95,11 @@ impl RegistryStore<'_> {
 
     /// The name of the queue for delayed tasks that name none. The leader calls this on its main queue.
     ///
-    /// Such tasks come from older producers, which know only one queue. The best guess at it is, in this order:
+    /// Such tasks come from Go producers, which know only one queue. The best guess at it is, in this order:
     ///
-    /// 1. this queue, if an older release could be configured with it and this instance serves it;
+    /// 1. this queue, if Go could be configured with it and this instance serves it;
     /// 2. a queue that a runner has registered as its main one: this one, or else the most recent;
-    /// 3. this queue, if an older release could be configured with it;
+    /// 3. this queue, if Go could be configured with it;
     /// 4. the default queue, if its stream exists;
     /// 5. this queue.
     pub(crate) fn queue_of_go_producers(&mut self) -> Result<Arc<str>, Error> {

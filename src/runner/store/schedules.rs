@@ -31,7 +31,7 @@ const REMOVE_SCHEDULES: Script = script!("schedules/remove");
 /// The fields of a schedule are these, each with a colon and its name.
 const FIELDS: [&str; 9] =
     ["timing", "missed", "message", "done", "declared", "retired", "revived", "last", "paused"];
-/// The field that the hash of the declared schedules has while there are stored ones. Older releases skip it, as it has no colon.
+/// The field that the hash of the declared schedules has while there are stored ones. It has no colon, unlike a schedule's.
 const MARKER: &str = "stored";
 /// How many fields one command reads.
 const MAX_FIELDS: usize = 900;

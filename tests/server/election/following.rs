@@ -42,10 +42,10 @@ fn metadata_reaches_a_read_only_observer_and_is_never_attributed_to_a_later_lead
     assert_eq!(metadata_of("go"), None);
     assert!(go.release());
 
-    // An older version overwrites only the fields that it knows.
-    admin.command(&["HSET", &term_of(key), "holder", "older", "token", &(token + 1).to_string()]);
-    admin.command(&["SET", key, "older", "PX", "120000"]);
-    assert_eq!(metadata_of("older"), None);
+    // The stored metadata is that of an earlier term.
+    admin.command(&["HSET", &term_of(key), "holder", "other", "token", &(token + 1).to_string()]);
+    admin.command(&["SET", key, "other", "PX", "120000"]);
+    assert_eq!(metadata_of("other"), None);
     admin.command(&["DEL", key]);
 
     let plain = long_lease(&url, "api").start().expect("valid options");

@@ -201,7 +201,7 @@ fn the_server_rejects_a_write_that_arrives_after_a_newer_one_or_in_another_term(
 }
 
 #[test]
-fn terms_and_successes_of_an_older_version_appear_between_ours() {
+fn terms_and_successes_of_format_2_appear_between_ours() {
     let server = Server::start();
     let (store, term_key) = (store_at(&server.url()), term_of(&key_of("job")));
     let log = RunLog::open(&store, "job").expect("a good name");

@@ -76,7 +76,7 @@ fn shards_are_shared_without_permission_for_notifications() {
 
 #[test]
 #[ignore = "slow"]
-fn many_shards_move_over_three_connections_under_the_released_acl_beside_an_election() {
+fn many_shards_move_over_three_connections_under_the_minimal_acl_beside_an_election() {
     let server = Server::start();
     let (proxy, url) = (Proxy::to(&server), login(&server, "leases", RELEASED));
     let elector = long_lease(&url, "feeds").start().expect("valid options");

@@ -79,7 +79,7 @@ fn follows_a_handover(store: &(impl LeaseStore + Clone)) {
 }
 
 #[test]
-fn standbys_are_listed_until_they_lead_under_the_released_acl_and_in_memory() {
+fn standbys_are_listed_until_they_lead_under_the_minimal_acl_and_in_memory() {
     follows_a_handover(&as_user(&Server::start(), "svc", &rights()));
     follows_a_handover(&MemoryStore::new());
 }
@@ -99,7 +99,6 @@ fn a_standby_sends_one_script_for_each_attempt_and_keeps_one_entry() {
     attempts(&standby, 5);
     standby.stop().expect("it holds nothing");
     assert_eq!(server.admin().scripts(), standby.status().counters.attempts);
-    // Older releases know the other two fields, and read no field that they do not know.
     assert_eq!(Vec::from_iter(stored(&server, "")), ["kind", "name", "standby:0"]);
 }
 

@@ -59,7 +59,7 @@ fn as_user(server: &Server, rights: &[&str]) -> RedisStore {
     store_at(&server.url().replace("//", "//svc:svc@"))
 }
 
-/// Runs a case under the released ACL and in memory.
+/// Runs a case under the minimal ACL and in memory.
 macro_rules! on_both_stores {
     ($case:ident) => {
         let server = Server::start();

@@ -77,7 +77,7 @@ impl Deployment {
         );
         let series = format!("taskrunner_group_standbys{{name=\"{group}\"}}");
         if group == "shards" && count == 0 {
-            // The guide's rule reads a missing series as 0, and a rule that names no group stays quiet, as in 0.1.4.
+            // The guide's rule reads a missing series as 0, and a rule that names no group stays quiet.
             let monitor = Monitor::new(RedisStore::open(&self.0.url()).expect("a good URL"));
             assert!(!monitor.metrics().expect("readable").contains(&series));
         } else {

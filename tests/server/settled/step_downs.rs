@@ -64,7 +64,7 @@ impl<S: LeaseStore + Clone> Electors<S> {
     }
 }
 
-/// A store with the released ACL.
+/// A store with the minimal ACL.
 fn store_on(server: &Server) -> RedisStore {
     set_user(server, "svc", &rights());
     RedisStore::open(&server.url().replace("//", "//svc:svc@")).expect("a good URL")

@@ -679,9 +679,9 @@ fn on_one_server_a_lost_reply_of_a_dispatch_leaves_no_lock_without_its_task() {
 #[test]
 fn the_leaders_of_groups_that_share_a_stream_do_not_fence_each_other_out() {
     let (nodes, url) = three_nodes();
-    let mut groups = ["older", "newer"].map(|group| {
+    let mut groups = ["owner", "guest"].map(|group| {
         let (work, runs) = noting::<String>();
-        let queue = Queue::new("older", "queue").delete_on_ack(false);
+        let queue = Queue::new("owner", "queue").delete_on_ack(false);
         let runner = TaskRunner::builder(&url, group)
             .call_limit(CAP)
             .queue(queue)
@@ -697,8 +697,8 @@ fn the_leaders_of_groups_that_share_a_stream_do_not_fence_each_other_out() {
         runner.dispatch_after("note", group, Duration::from_millis(1)).expect("it is dispatched");
         while runs.recv_timeout(CAP).expect("its leader moves the delayed task").0 != *group {}
     }
-    // A group's own stream keeps the key that bars the leaders of older releases.
-    let key = "{older:queue}:token";
+    // The group that the stream is named after has the plain key.
+    let key = "{owner:queue}:token";
     let token = groups[1].1.stats().expect("stats").leader.and_then(|leader| leader.token).expect("a token");
     assert_eq!(node_of(&nodes, key).command(&["GET", key]).text(), token.to_string());
 }

@@ -20,7 +20,7 @@ const NEW: &str = "shop:queue";
 const NEW_DEAD: &str = "shop:queue:dead";
 const HOUR: Duration = Duration::from_secs(3600);
 
-/// The released ACL of a runner, without the keys of the old stream.
+/// The minimal ACL of a runner, without the keys of the old stream.
 const ACL: &str = "resetchannels -@all ~taskrunner:* ~{taskrunner:* ~shop:queue* ~{shop:queue* &taskrunner:* +asking \
     +eval +get +set +del +pttl +pexpire +hset +hdel +hmget +time +publish +subscribe \
     +xadd +xreadgroup +xack +xdel +xclaim +xpending +xlen +xrange +xgroup +xinfo \
@@ -103,7 +103,7 @@ impl Shop {
         ));
     }
 
-    /// Creates a user with the released ACL and these changes, and returns its URL.
+    /// Creates a user with the minimal ACL and these changes, and returns its URL.
     fn user(&self, changes: &str) -> String {
         set_user(&self.server, "app", &format!("{ACL} {changes}").split_whitespace().collect::<Vec<_>>());
         self.url.replace("://", "://app:app@")
@@ -139,7 +139,7 @@ impl Shop {
 
 #[test]
 #[ignore = "slow"]
-fn with_the_released_acl_the_leader_finishes_what_is_unfinished_and_what_old_producers_add() {
+fn with_the_minimal_acl_the_leader_finishes_what_is_unfinished_and_what_old_producers_add() {
     for is_cluster in [false, true] {
         let shop = Shop::new(is_cluster, &["shop"]);
         // 1 is finished but kept, 2 was trimmed, 3 was cancelled, 4 was delivered three times, 5 and 6 are waiting.
@@ -260,7 +260,7 @@ fn nothing_is_taken_while_there_is_any_sign_of_an_old_instance() {
         assert!(error.kind() == ErrorKind::Transient && error.to_string().contains(user), "{error}");
         assert_eq!(shop.run("EXISTS shop:queue shop:queue:dead").int(), 0);
     };
-    // An older release that has not fetched anything.
+    // A record in format 1, of an instance that has not fetched anything.
     let record = format!("{}000 10 idle", shop.run("TIME").list()[0].text());
     shop.server.command(&["HSET", "taskrunner:shop:instances", "id", &record]);
     is_used_by(default_queue(), "\"idle\"");

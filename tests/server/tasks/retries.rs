@@ -242,7 +242,7 @@ fn a_task_that_waits_for_a_retry_when_a_go_instance_becomes_the_leader_is_tried_
     assert!(runs[1].2 - runs[0].2 >= MS(1000), "{runs:?}");
 }
 
-/// As instances of earlier versions do, which knew no failed tasks of this kind.
+/// A Go leader does not know them.
 #[test]
 fn under_a_leader_that_does_not_move_failed_tasks_the_others_do() {
     let fixture = QueueFixture::new("old-leader");

@@ -6,8 +6,7 @@ use crate::runner::TaskState;
 
 pub(super) const PAUSE_NOTES: &str = "\
 A pause lasts until the queue is resumed, even across restarts. Running tasks
-finish, and new ones can still be dispatched. Go instances and older releases
-ignore a pause.
+finish, and new ones can still be dispatched. Go instances ignore a pause.
 
 Exit status:
   0  success, even if the queue was already in that state
@@ -28,10 +27,10 @@ Exit status:
   2  invalid option or URL, or there is no terminal and --yes is missing";
 
 pub(super) const HAND_OVER_NOTES: &str = "\
-Run it after the last instance of this version has stopped. Held-back tasks then
-run without their limits, failing ones without their backoff, and delayed ones
-when they are due. Go and older releases ignore headers, results and batches.
-Unless such instances are running, and no later ones, it only moves what is due.
+Run it after the last Rust instance has stopped. Held-back tasks then run
+without their limits, failing ones without their backoff, and delayed ones when
+they are due. Go ignores headers, results and batches. Unless Go instances are
+running, and no Rust ones, this command only moves what is due.
 
 Exit status:
   0  success, even if some tasks are left, which it then says
@@ -40,9 +39,10 @@ Exit status:
   2  invalid option or URL";
 
 pub(super) const ADMIT_NOTES: &str = "\
-Go instances and older releases cannot see held-back tasks. After this command
-they run them as fast as they can, in any order. Roll back all producers and
-workers first. If this command is interrupted, run it again to finish.
+Go instances cannot see held-back tasks, nor can workers that lack the task's
+definition. After this command, workers run those tasks as fast as they can, in
+any order. Remove the limits from all producers and workers first. If this
+command is interrupted, run it again to finish.
 
 Exit status:
   0  success, even if no task was held back

@@ -17,7 +17,7 @@ use crate::runner::{
 const CALL_LIMIT: Duration = Duration::from_secs(3);
 /// The handlers return at once.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
-/// With the default queue, the leader would look into the stream that all groups of early builds shared.
+/// With the default queue, the leader would look into `default:queue`, which all groups shared in format 1.
 const QUEUE: &str = "tasks";
 /// How many different errors are kept.
 const MAX_ERRORS: usize = 5;

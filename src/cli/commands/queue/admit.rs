@@ -18,7 +18,9 @@ pub(super) fn run(options: &AdmitOptions, console: &Console) -> Result<(), CliEr
     }])?;
     if let Ok(left @ 1..) = target.client.stats().map(|stats| stats.limited) {
         let tasks = counted(left, "task");
-        console.note(&format!("still held back: {tasks}; roll back the producers, and run this again"));
+        console.note(&format!(
+            "still held back: {tasks}; remove the limits from the producers, and run this again"
+        ));
     }
     target.note_other_queues(console, "hold tasks back", |stats| stats.limited > 0);
     Ok(())

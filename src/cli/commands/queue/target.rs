@@ -11,7 +11,7 @@ use crate::runner::text::queue_options;
 use crate::runner::{Client, ClientBuilder, Error, ErrorKind, Inspector, Queue, Stats};
 
 const DEFAULT_QUEUE: &str = "queue";
-const UNREGISTERED: &str = "Go and older releases do not register their queues, so name one with --queue";
+const UNREGISTERED: &str = "Go instances do not register their queues, so name one with --queue";
 
 /// The queues that a command covers.
 pub(super) struct Selection {
@@ -214,7 +214,7 @@ pub(super) fn write_error(error: Error) -> CliError {
 
 /// Whether an instance has ever served the queue, or it is paused or holds a task.
 fn is_in_use(stats: &Stats) -> bool {
-    // Go and older releases store delayed tasks without a queue, so those can show up under a mistyped name.
+    // Go stores delayed tasks without a queue, so those can show up under a mistyped name.
     let has_delayed = stats.delayed > 0 && stats.queue == DEFAULT_QUEUE;
     has_delayed
         || stats.has_group

@@ -222,7 +222,7 @@ impl StoredStandbys {
             let lifetime = standby.lifetime.as_millis();
             let metadata = id.metadata().map(|metadata| format!("\n{metadata}")).unwrap_or_default();
             fields.push((entry_field, format!("{seen} {lifetime} {id}{metadata}")));
-            // The time and id tie the rank to this entry, because older releases reuse a slot and leave its rank.
+            // The time and id tie the rank to this entry, as `slots.lua` describes.
             fields.push((rank_field, format!("{rank} {seen} {id}")));
         }
         fields.into_iter()

@@ -287,7 +287,7 @@ fn a_job_that_keeps_losing_its_machine_says_so_and_where_it_runs_now() {
 #[test]
 fn a_job_that_is_given_up_for_losing_its_machines_does_not_blame_the_last_one() {
     let mut job = scheduled(&[(Abandoned, 40), (Abandoned, 30), (Abandoned, 20), (Failed, 10)]);
-    // As release 0.1.2 stores it.
+    // As format 7 has it.
     let detail = "not started again, because 5 runs lost their machine or Redis";
     job.status.last_run.as_mut().expect("it has run").detail = detail.to_owned();
 
@@ -354,7 +354,11 @@ fn a_failed_job_is_only_a_warning_while_a_pause_is_in_force() {
     job.status.paused_since = Some(ago(10));
     assert_eq!(verdicts(job.clone()), [HANDLED[0], "warning paused: job resume"]);
     job.status.job.declared = None;
-    assert_eq!(verdicts(job), [FAILED[0], "warning paused: job resume"], "an older leader ignores the pause");
+    assert_eq!(
+        verdicts(job),
+        [FAILED[0], "warning paused: job resume"],
+        "a leader without a schedule ignores the pause"
+    );
 }
 
 #[test]

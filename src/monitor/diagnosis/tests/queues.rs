@@ -238,7 +238,7 @@ fn repeated_progress_excuses_a_run_until_it_is_hung_and_then_for_a_minute_after_
     assert!(!is_critical(700, true, Some(59)));
     assert!(is_critical(700, true, Some(60)));
     assert!(is_critical(13, true, Some(13)), "it has never changed");
-    assert!(!is_critical(700, true, None), "an older instance does not say whether it changes");
+    assert!(!is_critical(700, true, None), "nothing says yet whether it changes");
 }
 
 #[test]

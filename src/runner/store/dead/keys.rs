@@ -81,7 +81,7 @@ impl DeadLetterStore<'_> {
         Ok(missing)
     }
 
-    /// Does one step of forgetting the letters that the retention or an older release has deleted. Returns how many.
+    /// Does one step of forgetting the letters that the retention or another program has deleted. Returns how many.
     /// `cursor` is that of [`next_missing_letters`](Self::next_missing_letters).
     pub(in crate::runner::store) fn sweep_keys(
         &mut self,

@@ -62,7 +62,7 @@ pub(crate) fn delayed(entry: &Entry) -> Option<&[u8]> {
     if entry.message().is_some() { None } else { added(entry, "delayed") }
 }
 
-/// The set to which a delayed task returns. In the shared one, an older leader would drop its queue and headers.
+/// The set to which a delayed task returns. In the shared one, a Go leader would drop its queue and headers.
 pub(super) fn delayed_set(member: &[u8], keys: &QueueKeys) -> String {
     let names_queue =
         DelayedMessage::parse(&without_cut_payload(member)).is_ok_and(|task| !task.queue.is_empty());

@@ -1,4 +1,4 @@
-//! Moving delayed tasks without a leader, for an operator who hands a queue over to Go instances or older releases.
+//! Moving delayed tasks without a leader, for an operator who hands a queue over to Go instances.
 //!
 //! Their leaders read only the group's *shared* set, and know neither batches nor follow-ups for other queues.
 
@@ -102,7 +102,7 @@ fn plan_from_entry(store: &QueueStore, source: DelayedSet, entry: Vec<u8>) -> Op
     Some(PlannedMove { entry, source, other_queue: None, headers, retry, target })
 }
 
-/// Whether an older leader would move this task correctly. It would lose the batch that a task belongs to, and put a
+/// Whether a Go leader would move this task correctly. It would lose the batch that a task belongs to, and put a
 /// follow-up for another queue into this one.
 fn suits_go_leader(store: &QueueStore, member: &[u8]) -> bool {
     let Ok(task) = DelayedMessage::parse(member) else { return false };

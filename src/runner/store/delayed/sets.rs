@@ -1,13 +1,13 @@
-//! Which sorted sets hold a queue's delayed tasks. Go and some older releases know only the one that the group shares.
+//! Which sorted sets hold a queue's delayed tasks. Go knows only the one that the group shares.
 //!
 //! The *registry* lists the group's queues, and which of them are a runner's *main* queue.
 
 use crate::runner::model::DelayedMessage;
 use crate::runner::store::{DelayedSet, QueueStore, Registry};
 
-/// The set for a new task without headers: the shared one if that is safe, so that an older leader moves it too.
+/// The set for a new task without headers: the shared one if that is safe, so that a Go leader moves it too.
 ///
-/// An older leader moves the whole shared set to its own stream, so only the group's single main queue may use that. While no
+/// A Go leader moves the whole shared set to its own stream, so only the group's single main queue may use that. While no
 /// runner is registered, the client's main queue is taken for it; `is_clients_main` says whether `store` is that queue.
 pub(crate) fn set_for_plain_tasks(
     store: &QueueStore,

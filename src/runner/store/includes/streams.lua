@@ -132,7 +132,7 @@ local function dead_letters(key, group)
     local task_id = letter.id
     if not task_id and letter.delayed then task_id = id_in_delayed(letter.delayed) end
 
-    -- Letters of delayed tasks and of older releases name no group. They count for every group.
+    -- Letters of delayed tasks and of format 1 name no group. They count for every group.
     local has_no_group = not letter.group
     local is_ours = has_no_group or letter.group == group
     return task_id or letter_id, is_ours, has_no_group

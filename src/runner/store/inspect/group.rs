@@ -22,7 +22,7 @@ impl InspectionStore<'_> {
             return Ok(true);
         }
 
-        // Go and older releases register nothing.
+        // Go registers nothing.
         let keys = self.session.keys;
         let traces = [
             &keys.stream,
@@ -63,7 +63,7 @@ impl InspectionStore<'_> {
         Ok(infos)
     }
 
-    /// Reads the registered queues and this one. Go and older releases do not register theirs, so the default queue is
+    /// Reads the registered queues and this one. Go does not register its queue, so the default queue is
     /// included too, if it can be read. Any other queue that cannot be read is there with its error.
     pub(crate) fn queue_snapshots(&mut self, leader: Option<&Leader>) -> Result<QueueSnapshots, Error> {
         let registry = self.session.registry().read()?;

@@ -1,8 +1,8 @@
 //! A queue with all the keys that can hold its tasks.
 //!
-//! A queue's delayed tasks are in sets of its own, and perhaps in the *shared set*, which the whole group shares with Go
-//! and older releases. Their leaders move its tasks to their *main queue*: the one that their runner was set up with.
-//! The *registry* lists the queues that runners have served, with their options. Go and older releases are not in it.
+//! A queue's delayed tasks are in sets of its own, and perhaps in the *shared set*, which the whole group shares with Go.
+//! A Go leader moves its tasks to its *main queue*: the one that its runner was set up with.
+//! The *registry* lists the queues that runners have served, with their options. Go's queue is not in it.
 
 use crate::runner::error::Error;
 use crate::runner::model::TaskState;
@@ -64,7 +64,7 @@ impl InspectionStore<'_> {
 
     /// The keys with a queue's delayed tasks. `asked` is how the caller has named the queue, and `store` is its store.
     ///
-    /// Go and older releases do not say which queue their tasks in the shared set are for. That set is left out unless there
+    /// Go does not say which queue its tasks in the shared set are for. That set is left out unless there
     /// is evidence for this queue, or purging a misspelt or newly added one would delete them.
     fn delayed_sets_of(
         &mut self,
@@ -81,7 +81,7 @@ impl InspectionStore<'_> {
             // No runner is live. `delayed_keys` then includes the shared set only for a past main queue.
             true
         } else {
-            // No main queue was ever registered, so guess that of the older instances. If this client has named its stream
+            // No main queue was ever registered, so guess that of the Go instances. If this client has named its stream
             // with a prefix, as they do, it is the client's own queue, provided that is registered. Otherwise it is the
             // group's default queue, which `is_own` tests for.
             let is_likely = if own.options.has_prefix() {
@@ -102,7 +102,7 @@ impl InspectionStore<'_> {
 }
 
 impl InspectedQueue<'_> {
-    /// Whether a Go or older leader moves the group's shared set of delayed tasks to this queue.
+    /// Whether a Go leader moves the group's shared set of delayed tasks to this queue.
     pub(super) fn has_shared_set(&self) -> bool {
         self.delayed_sets.contains(&self.session.keys.delayed)
     }

@@ -210,7 +210,7 @@ impl LimitStore<'_> {
 
     /// Does one step of releasing the permits of tasks that no longer exist. Returns whether there is more to do.
     ///
-    /// Go and older releases end tasks without releasing their permits. If Redis has lost some of the limits' records, the
+    /// Go instances end tasks without releasing their permits. If Redis has lost some of the limits' records, the
     /// script instead *resets* the limits, and moves the held-back tasks to the stream.
     pub(crate) fn repair_permits(&mut self, cursor: &mut RepairCursor) -> Result<bool, Error> {
         let keys = self.session.keys;

@@ -21,9 +21,9 @@
 --   ended_at           when the last run ended
 --
 -- Times are Unix µs. Empty groups at the end are left out. Only a coalescing key has the last three groups, which
--- ../coalesce.rs explains. Older releases ignore and drop the values that they do not know.
+-- ../coalesce.rs explains.
 --
--- Add a new value at the very end, since all releases read by position, and name it in tests/server/tasks/shortcuts/snapshot.lua.
+-- Add a new value at the very end, since stored records are read by position, and name it in tests/server/tasks/shortcuts/snapshot.lua.
 -- If the value must keep the record of an idle lane from being deleted, also add it to `is_needed` in writer.lua.
 --
 -- A *lane* is one key of a limit. Tasks wait in its *line* for a *permit* to run.

@@ -1,4 +1,4 @@
--- Does one step of the search for permits whose task is gone, and releases them. Go and older releases end a task
+-- Does one step of the search for permits whose task is gone, and releases them. Go instances end a task
 -- without releasing its permits, retry it without recording where it is, and start it without charging its rates.
 -- It also moves the strays that have a check to the stream, where they ask for their permits.
 -- A *check* is a time at which to verify that a task still exists. Setting it to false in `limits.checks` removes it. A *stray*
@@ -165,7 +165,7 @@ end
 if is_new_search then run_due_checks() end
 for id, entry in pairs(missing) do
   local task = limits.admitted_task(id)
-  -- An instance of this version has seen it since the last step.
+  -- A Rust instance has seen it since the last step.
   if not task or task.entry ~= entry then missing[id] = nil end
 end
 

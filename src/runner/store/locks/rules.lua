@@ -1,6 +1,6 @@
 -- The rules for taking a unique task's lock. A lock's *scope* is a hash of its stream and its task's name. Locks with different
--- scopes do not exclude each other, so a lock has two possible keys. A task prefers the *shared* key, the only one that Go and
--- older releases know. It takes its *scoped* key if a task of another scope holds the shared one.
+-- scopes do not exclude each other, so a lock has two possible keys. A task prefers the *shared* key, the only one that Go
+-- knows. It takes its *scoped* key if a task of another scope holds the shared one.
 --#include "../includes/messages.lua"
 
 -- The value of a lock, if it is held. A key of another type counts as held, with an empty value. After any other error the lock
@@ -35,7 +35,7 @@ local function choose_lock(shared, scoped, value)
   local holder = lock_holder(shared)
   if not holder then return shared, false end
   local scope = string.sub(scoped, -SCOPE_BYTES)
-  -- A leader of an older release sets the same value for this task, but without the scope.
+  -- In older formats, this task's own lock can be stored without the scope.
   if holder == value or holder .. scope == value then return shared, true end
 
   local holder_scope = string.match(holder, '@%w+$')

@@ -1,4 +1,4 @@
--- Takes one batch out of the legacy queue, which older releases used by default. On one server it goes straight to the target.
+-- Takes one batch out of the legacy queue, the default of format 1. On one server it goes straight to the target.
 -- On a cluster it is *staged* in the outbox, a hash from which the caller delivers it. The *scope* says what may be taken:
 -- 'owned' is what clearly belongs to the group, and 'claimed' also what an operator says does. 'staged' takes nothing new, and
 -- only returns a batch that is in the outbox already.

@@ -1,7 +1,7 @@
 //! What the registry says about each queue, and what a runner or a client writes into it.
 //!
 //! A runner's *main queue* is the first that it is configured with. It is registered as such only if the runner serves it,
-//! and the Go version or an older release could have it too.
+//! and Go instances could have it too.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -18,7 +18,7 @@ use crate::runner::store::reply::{array, pairs, text};
 /// For how many ms after a runner's last poll its main queue counts as one.
 const MAIN_LASTS: u64 = 30_000;
 
-/// The queues of a group at one moment. Go and older releases register none.
+/// The queues of a group at one moment. Go instances register none.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
     now_ms: u64,
@@ -125,7 +125,7 @@ impl Registry {
         Some(Duration::from_millis(self.now_ms.saturating_sub(self.queues.get(name)?.used_ms)))
     }
 
-    /// The main queues that live runners serve, except those that [no older instance has](Queue::suits_go).
+    /// The main queues that live runners serve, except those that [no Go instance has](Queue::suits_go).
     pub(in crate::runner::store) fn main_queues(&self) -> Vec<&str> {
         self.names().filter(|name| self.now_ms.abs_diff(self.queues[*name].main_ms) <= MAIN_LASTS).collect()
     }
@@ -191,7 +191,7 @@ impl RegisteredOptions {
 }
 
 /// What a runner registers: its configured queues, and the `others` in which it has schedules. It is a JSON list that has
-/// for each queue its name, whether it is a main queue that older instances could have too, and its options if this
+/// for each queue its name, whether it is a main queue that Go instances could have too, and its options if this
 /// runner serves it.
 pub(crate) fn registration<'a>(
     group: &str,

@@ -23,7 +23,7 @@ local function keep_if_wanted(member)
 end
 
 -- Whether a scan that has reached this score has to go on. It does if the index lists the task, but under a wrong score, as
--- after an older release has moved it. It also does if the index lacks tasks from this score on, such as those with a short
+-- it can in an older format. It also does if the index lacks tasks from this score on, such as those with a short
 -- backoff.
 local function may_follow(score)
   if indexed_score then return true end

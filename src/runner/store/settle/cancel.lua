@@ -40,7 +40,7 @@ local function request_cancellation()
   local now = server_millis()
   redis.call('ZADD', queue.cancelled, digits(now), id)
 
-  -- Forgets old requests, whose tasks no instance of this version has ended.
+  -- Forgets old requests, whose tasks no Rust instance has ended.
   local too_old = digits(now - CANCELLATION_LASTS)
   local outdated = redis.call('ZRANGE', queue.cancelled, '-inf', too_old, 'BYSCORE', 'LIMIT', 0, BUDGET_ENTRIES)
   call_in_parts('ZREM', queue.cancelled, outdated)

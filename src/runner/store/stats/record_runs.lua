@@ -29,7 +29,7 @@ local function add_to_task(task)
     step[5] = math.max(step[5], task.longest)
     if task.succeeded > 0 then step[6] = second end
   end)
-  -- Older releases record their successes only there.
+  -- Formats 3 and 4 have their successes only there.
   for time in string.gmatch((before or '') .. ',', ' (%d+),') do
     task.last_success = math.max(task.last_success, tonumber(time))
   end

@@ -140,8 +140,8 @@ impl StoredHistory {
         }
     }
 
-    /// Derives a streak from the steps with failures that follow the task's last step with a success, since older releases
-    /// record no streaks. A failure counts as happening at the end of its step. `None` if there is no such step.
+    /// Derives a streak from the steps with failures that follow the task's last step with a success, since formats 3 and 4
+    /// have no streaks. A failure counts as happening at the end of its step. `None` if there is no such step.
     fn streak_from_steps(&self, task: &str, last_success: Option<SystemTime>) -> Option<Streak> {
         let since_success = self.run_steps(task).take_while(|step| step.succeeded == 0);
         let steps = Vec::from_iter(since_success.filter(|step| step.failed > 0));

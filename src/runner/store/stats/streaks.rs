@@ -28,7 +28,7 @@ struct StoredStreak {
     errors: ErrorTally,
 }
 
-/// `None` if the field cannot be read. Older releases do not update streaks, so the task's `last_success` replaces that
+/// `None` if the field cannot be read. In older formats it can be outdated, so the task's `last_success` replaces that
 /// of its runs and starts if it is later.
 pub(super) fn parse_streaks(field: &str, last_success: Option<SystemTime>) -> Option<TaskStreaks> {
     let (_changed_at, json) = field.split_once(' ')?;

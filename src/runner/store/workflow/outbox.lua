@@ -1,6 +1,6 @@
 -- A queue's outbox: a sorted set of messages for other queues, scored by their numbers. outbox.rs explains how they get there.
 --
--- A message is two or three MessagePack values in a row: a head, a body, and perhaps an extra, which older releases ignore.
+-- A message is two or three MessagePack values in a row: a head, a body, and perhaps an extra.
 -- The head is the list `[number as text, kind, target, lock, batch]`. `lock` is `[name, value, ms]` for a unique task, and
 -- otherwise an empty list. `batch` is the id of the batch of a task or a count, or empty.
 --
@@ -59,7 +59,7 @@ local function open_outbox(queue, records)
   -- Tells the queue `target` to stop listing a batch as cancelled.
   function outbox.send_unmark(target, batch) add({kind = 'unmark', target = target, body = batch}) end
 
-  -- Tells the queue `target` how one of its delayed follow-ups has ended. Older releases see only a harmless 'unmark'.
+  -- Tells the queue `target` how one of its delayed follow-ups has ended. It travels as the extra of an 'unmark'.
   function outbox.send_ending(target, ending) add({kind = 'unmark', target = target, body = ending.id, extra = ending}) end
 
   -- If any number was taken, stores the last one and asks the instances to forward the messages.

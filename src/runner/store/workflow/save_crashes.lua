@@ -24,7 +24,7 @@ if host then starts[#starts + 1] = '\n' .. crashes .. ' ' .. host end
 
 local old_shared, old_excused = string.match(record, '^(%d+) (%d+)')
 local numbers = string.format('%.0f %.0f', math.max(shared, tonumber(old_shared) or 0), math.max(excused, tonumber(old_excused) or 0))
--- Older releases need a space after the numbers.
+-- A space separates the numbers from the lines.
 local lines = starts[1] and ' ' .. table.concat(starts, '', math.max(#starts - KEPT_STARTS + 1, 1)) or ''
 records.put(name, RUN_RECORD_LASTS_MS, numbers .. lines)
 records.commit()

@@ -176,8 +176,8 @@ pub(crate) fn return_withdrawn(
 /// At a stop, hands back some of the tasks that still run after the grace period, so that their run uses no attempt.
 ///
 /// It skips a task that another instance has taken over, one that has exceeded its timeout, and one with an expiry that is
-/// on its first delivery. Their attempts count. If the last kind were handed back, older workers (data format 4) would assume
-/// that it never started, and let it expire.
+/// on its first delivery. Their attempts count. If the last kind were handed back, and its start was not recorded, the next
+/// worker would let it expire.
 ///
 /// The returned tasks still run here, so other instances take them over only after the reclaim delay.
 pub(crate) fn return_running(
@@ -206,8 +206,8 @@ fn may_take_back_attempt(fetched: &FetchedEntry) -> bool {
     }
     let Some(run) = fetched.run() else { return true };
 
-    // A task with an expiry must keep one counted delivery. Without it, workers of an older release (format 4) would
-    // believe that the task never started, and let it expire.
+    // A task with an expiry must keep one counted delivery. If its start could not be recorded, nothing else
+    // shows that it has run.
     if run.could_expire && fetched.entry().deliveries <= 1 {
         return false;
     }

@@ -1,8 +1,7 @@
 //! Tasks with a deadline to start.
 //!
 //! After a crash, the server must show which of the fetched tasks had started. So the first delivery of such a task counts
-//! only once a worker takes it, and its start is recorded before its handler runs. Older releases count at the fetch, and
-//! record late or never.
+//! only once a worker takes it, and its start is recorded before its handler runs.
 
 use std::time::SystemTime;
 

@@ -87,8 +87,8 @@ fn note_refusal(task: &HeldTask<'_>) {
 
 /// Asks the model what happens to a failed task. If that gives it up, this calls the callback for failed tasks.
 fn choose_transition(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error) -> Transition {
-    // An interrupted task is normally handed back. Older workers (data format 4) would then assume that it never started,
-    // and let it expire. So a task with an expiry becomes a retry without a delay, which shows that it has run.
+    // An interrupted task is normally handed back. If its start could not be recorded, the next worker would then
+    // let it expire. So a task with an expiry becomes a retry without a delay, which shows that it has run.
     let has_expiry = task.message.is_ok_and(|message| message.expires_at.is_some());
     let kind = match kind {
         FailureKind::Interrupted(NextAttempt::ByBackoff) if has_expiry => {

@@ -1,5 +1,5 @@
 //! The chores that keep a queue's limits moving. The instances that serve the queue do them, and not the leader, which
-//! may not know the tasks or may be an older release.
+//! may not know the tasks or may be a Go instance.
 //!
 //! To *admit* a held-back task is to move it into the stream. The server keeps a *timer* for each lane that can admit a
 //! task later, but an instance has to call when that time comes. An instance plans such a call when it starts a task, and

@@ -65,7 +65,7 @@ fn maintain_queue(
     for id in pruned.expired_batches {
         let what = format!(
             "batch {id} has expired, and its final task will not run; its dispatcher died before sealing it, or a member \
-             was deleted, waited for 30 days, or ran on a Go or older instance"
+             was deleted, waited for 30 days, or ran on a Go instance"
         );
         instance.callbacks.report_of(Some(&"expired batches".into()), Error::new(ErrorKind::Lost, what));
     }

@@ -1,6 +1,6 @@
 //! Redis servers for tests, the proxies in front of them, and how tests wait and repeat.
 //!
-//! It must not depend on taskrunner, because the unit tests and programs of older releases use it. All other tests get it
+//! It must not depend on taskrunner, because the unit tests and programs that are built against a release use it. All other tests get it
 //! through `harness`.
 
 #![forbid(unsafe_code)]

@@ -61,7 +61,7 @@ fn a_job_that_was_removed_between_two_restarts_records_its_open_times_as_skipped
 
 #[test]
 #[ignore = "slow"]
-fn a_removed_job_leaves_nothing_for_an_older_release_to_catch_up_on() {
+fn a_removed_job_leaves_no_due_time_to_catch_up_on() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let machine = job.lead(&[]);
     reload(&job.fleet, &machine, "");
@@ -152,7 +152,7 @@ fn a_requested_run_moves_with_a_renamed_job() {
     job.fleet.wait_for_lines("out", 2);
     assert!(
         !wait_for_move(&job.fleet, job.group).job.is_run_requested,
-        "an older release would repeat it under the old name"
+        "the request stays under the old name"
     );
 }
 

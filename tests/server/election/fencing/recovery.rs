@@ -53,7 +53,7 @@ fn the_next_term_passes_a_fence_key_that_was_ahead_under_the_documented_acl() {
 }
 
 #[test]
-fn a_release_leaves_the_floor_where_older_releases_read_it_and_invents_no_term() {
+fn a_release_moves_the_floor_into_the_token_and_invents_no_term() {
     let server = Server::start();
     let elector = start(&server.url());
     let term = leads(&elector);

@@ -26,7 +26,7 @@ fn the_check_fails_without_enough_standbys_and_says_which_it_cannot_count() {
     let leader = leader(&open(&server));
     let (code, _, said) = status(&server, "--check --min-standbys 1");
     let expected = "taskrunner: group \"api\" has too few standbys: 0 of 1; \
-        Go instances and older releases cannot be counted\n";
+        Go instances cannot be counted\n";
     assert_eq!((code, &*said), (3, expected));
 
     let standby = follower(instance(&open(&server), "web"));

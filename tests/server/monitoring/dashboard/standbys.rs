@@ -12,7 +12,7 @@ fn standbys_are_counted_on_the_overview_and_listed_as_text_on_the_election_page(
     let dashboard = Dashboard::start(&server.url(), None, &[]);
     let leader = long_lease(&server.url(), "api").start().expect("good options");
     leads(&leader);
-    dashboard.shows("/election?group=api", &["No standby is known.", "older releases cannot be counted"]);
+    dashboard.shows("/election?group=api", &["No standby is known.", "Go instances cannot be counted"]);
 
     let _standby =
         long_lease(&server.url(), "api").name("<b>web").metadata(ODD).start().expect("good options");

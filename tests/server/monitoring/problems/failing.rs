@@ -69,7 +69,7 @@ fn neither_old_successes_nor_a_deploy_hide_a_broken_task_and_its_commonest_error
 
 #[test]
 #[ignore = "slow"]
-fn tasks_without_retries_are_critical_also_if_an_older_release_runs_them() {
+fn tasks_without_retries_are_critical_also_without_a_stored_streak() {
     let (shop, mail) = (Shop::with_old_letters(), Task::new("mail").retries(0));
     shop.deploy(&mail, &[&[1000; 20]]);
     let words = ["critical", "20 of 20 runs", "disk full", "dead requeue"];
@@ -82,7 +82,7 @@ fn tasks_without_retries_are_critical_also_if_an_older_release_runs_them() {
 
 #[test]
 #[ignore = "slow"]
-fn a_success_after_a_rollback_ends_a_streak() {
+fn a_later_success_in_the_history_ends_a_streak() {
     let (shop, mail) = (Shop::new(), Task::new("mail").retries(0));
     shop.deploy(&mail, &[&[1000; 20]]);
     shop.reports("failing", &[]);
@@ -242,8 +242,8 @@ fn an_instance_that_fails_where_others_succeed_is_named_until_it_stops() {
 #[ignore = "slow"]
 fn a_pause_that_the_leader_ignores_is_said_to_be_not_in_force() {
     let shop = Shop::new();
-    let older = Elector::builder(shop.server.url(), "backup").name("db-1").start().expect("it starts");
-    wait_until(|| older.is_leader());
+    let plain = Elector::builder(shop.server.url(), "backup").name("db-1").start().expect("it starts");
+    wait_until(|| plain.is_leader());
     let term = term_of(&group_status(&shop.server.url(), "backup").expect("a status").lease.key);
     shop.server.command(&[
         "HSET",
@@ -257,6 +257,6 @@ fn a_pause_that_the_leader_ignores_is_said_to_be_not_in_force() {
         "paused",
         "1",
     ]);
-    shop.reports("paused", &["is not in force", "db-1, is of an older release"]);
+    shop.reports("paused", &["is not in force", "db-1, runs no scheduled command"]);
     shop.recovers();
 }

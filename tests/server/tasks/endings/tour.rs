@@ -187,7 +187,7 @@ fn inspect(client: &Client) -> TaskResult {
     Ok(())
 }
 
-/// Hands the limited and delayed tasks of another group over to older instances.
+/// Hands the limited and delayed tasks of another group over to Go instances.
 fn hand_over(url: &str) -> TaskResult {
     let runner = TaskRunner::builder(url, "old").call_limit(CAP).start()?;
     let client = Client::builder(url, "old").call_limit(CAP).connect()?;

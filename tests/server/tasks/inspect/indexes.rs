@@ -122,7 +122,7 @@ fn tasks_that_other_versions_wrote_are_found_and_a_stream_is_scanned_only_once()
         let states = ["1-3000", "2-3000", "3-3000", "go3000", "1-501"].map(|id| shop.state(id));
         assert_eq!(states, [Waiting, Dead, Failing, Delayed, Waiting].map(Some));
     }
-    // The index has the right size, but an older release has rescheduled every task.
+    // The index has the right size, but an outdated score for every task.
     let outdated = "for i = 1, 3000 do redis.call('ZADD', KEYS[1], 8e12, '3-' .. i) end";
     shop.server.command(&["EVAL", outdated, "1", "shop:queue:retries-index:shop"]);
     assert_eq!(shop.state("3-3000"), Some(Failing));

@@ -99,7 +99,7 @@ fn check_commands(server: &Server, url: &str) {
 
 /// Uses every feature of the queue, with enough tasks and schedules to exceed the limit on arguments.
 fn run_workload(server: &Server, url: &str) {
-    // What earlier releases and leaders have left behind.
+    // What format 1 and earlier leaders have left behind.
     server.command(&["XADD", "default:queue", "*", "payload", r#"{"task_name":"slow"}"#]);
     server.command(&["XGROUP", "CREATE", "default:queue", "shop", "0"]);
     server.command(&["HSET", "{taskrunner:shop:metrics}:7", "slow_sum", "1", "slow_count", "1"]);

@@ -92,9 +92,9 @@ fn a_workers_limit_and_key_override_those_of_an_outdated_producer() {
     }
 }
 
-/// Does what an older worker does with the first three entries: it ends one, stores one for a retry, and puts one back in
+/// Does what a worker that knows no limits does with the first three entries: it ends one, stores one for a retry, and puts one back in
 /// the stream. Other tasks surround them, so that a search takes several steps.
-const OLDER_WORKER: &str = r#"
+const WORKER_WITHOUT_LIMITS: &str = r#"
     redis.call('XGROUP', 'CREATE', KEYS[1], ARGV[1], '0')
     local entries = redis.call('XRANGE', KEYS[1], '-', '+')
     local other = {'payload', '{"task_name":"other","payload":0}'}
@@ -108,13 +108,13 @@ const OLDER_WORKER: &str = r#"
 
 #[test]
 #[ignore = "slow"]
-fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retries_does_not() {
+fn a_task_that_a_worker_without_limits_has_ended_loses_its_permit_and_one_that_it_retries_does_not() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     let ids = fleet.send(&task, "a1 b1 c1 a2 b2 c2");
     let fixture = &fleet.fixture;
     fixture.server.command(&[
         "EVAL",
-        OLDER_WORKER,
+        WORKER_WITHOUT_LIMITS,
         "2",
         STREAM,
         &fixture.retries_key(),
@@ -136,7 +136,7 @@ fn a_task_that_an_older_worker_has_ended_loses_its_permit_and_one_that_it_retrie
 
 #[test]
 #[ignore = "slow"]
-fn a_permit_that_was_handed_over_is_released_if_an_older_worker_ends_its_task() {
+fn a_permit_that_was_handed_over_is_released_if_a_worker_without_limits_ends_its_task() {
     let (fleet, task) = (LimitFixture::new(), per_key(1));
     fleet.hand_over_once(&task, "a1 a2 a3");
     fleet.fixture.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);
@@ -164,7 +164,7 @@ fn a_permit_is_not_handed_over_after_the_limit_was_lowered() {
 
 #[test]
 #[ignore = "slow"]
-fn what_an_older_worker_has_run_is_charged_to_the_rate() {
+fn what_a_worker_without_limits_has_run_is_charged_to_the_rate() {
     let (fleet, task) = (LimitFixture::new(), plain().rate_limit(1, HOUR));
     fleet.send(&task, "a1 a2");
     fleet.fixture.server.command(&["XTRIM", STREAM, "MAXLEN", "0"]);

@@ -27,7 +27,7 @@ use crate::tasks::{QueueFixture, STREAM};
 
 const HOUR: Duration = Duration::from_secs(60 * 60);
 /// The guide's user for a task runner.
-const RELEASED_ACL: &str = "resetchannels -@all ~taskrunner:* ~{taskrunner:* ~shop:queue* &taskrunner:* \
+const MINIMAL_ACL: &str = "resetchannels -@all ~taskrunner:* ~{taskrunner:* ~shop:queue* &taskrunner:* \
     +eval +get +set +del +pttl +pexpire +hset +hdel +hmget +time +publish +subscribe \
     +xadd +xreadgroup +xack +xdel +xclaim +xpending +xlen +xrange +xgroup +xinfo \
     +zadd +zrem +zscore +zrange +hget +hgetall +hincrby +exists +type +rename +sadd +srem +smembers";
@@ -142,7 +142,7 @@ fn check_life(url: &str) -> TaskResult {
 #[test]
 fn it_runs_until_it_is_removed_with_the_released_permissions_and_leaves_no_key() -> TaskResult {
     let server = Server::start();
-    set_user(&server, "tasks", &Vec::from_iter(RELEASED_ACL.split_whitespace()));
+    set_user(&server, "tasks", &Vec::from_iter(MINIMAL_ACL.split_whitespace()));
     check_life(&server.url().replace("://", "://tasks:tasks@"))?;
     for pattern in ["*stored*", "*schedules*"] {
         assert_eq!(server.command(&["KEYS", pattern]).list(), []);

@@ -92,7 +92,7 @@ fn stats_report_held_back_tasks_that_no_worker_can_see() {
 }
 
 #[test]
-fn purging_another_queue_spares_the_delayed_tasks_of_an_older_producer() {
+fn purging_another_queue_spares_the_delayed_tasks_of_a_go_producer() {
     let (shop, task) = (Shop::new(), r#"{"id":"a","task":"mail","time":4102444800,"payload":1}"#);
     shop.0.command(&["ZADD", "taskrunner:shop:delayed_tasks", "4102444800", task]);
     shop.run("purge --yes --queue typo").exits(1);

@@ -1,4 +1,4 @@
-//! A unique task excludes only tasks of its own name and stream, and shares its locks with Go and older releases.
+//! A unique task excludes only tasks of its own name and stream, and shares its locks with Go.
 
 use std::time::Duration;
 
@@ -27,13 +27,13 @@ fn locks(server: &Server) -> usize {
     server.command(&["KEYS", "taskrunner:unique:*"]).list().len()
 }
 
-/// Takes a lock as Go and older releases do.
-fn old_producer_locks(server: &Server, key: &str) -> bool {
+/// Takes a lock as Go does.
+fn go_producer_locks(server: &Server, key: &str) -> bool {
     server.command(&["SET", &format!("taskrunner:unique:report:{key}"), "q83vEjRWeJA=", "NX"]) != Reply::Nil
 }
 
-/// Ends a group's first task as Go and older releases do: they release the lock that the message names.
-fn old_worker_finishes(server: &Server, group: &str) {
+/// Ends a group's first task as Go does: it releases the lock that the message names.
+fn go_worker_finishes(server: &Server, group: &str) {
     let stream = format!("{group}:queue");
     let entries = server.command(&["XRANGE", &stream, "-", "+"]);
     let entry = entries.list()[0].list();
@@ -46,7 +46,7 @@ fn old_worker_finishes(server: &Server, group: &str) {
 }
 
 #[test]
-fn groups_are_independent_with_the_released_acl_and_older_workers() {
+fn groups_are_independent_with_the_minimal_acl_and_go_workers() {
     for (server, url) in server_and_cluster() {
         let on_cluster = if url.contains("cluster") { "+get +asking" } else { "" };
         let acl = format!(
@@ -58,20 +58,20 @@ fn groups_are_independent_with_the_released_acl_and_older_workers() {
         for key in ["a", "{tag}", "{}", "a}b", "a{b", "\",\"unique_lock_value\":\\/ü\n\0%1"] {
             let duplicates = [&staging, &prod, &staging, &prod].map(|client| is_duplicate(client, key));
             assert_eq!(duplicates, [false, false, true, true], "{key:?}");
-            old_worker_finishes(&server, "staging");
+            go_worker_finishes(&server, "staging");
             assert!(is_duplicate(&prod, key), "{key:?}");
-            old_worker_finishes(&server, "prod");
+            go_worker_finishes(&server, "prod");
             assert_eq!(locks(&server), 0, "{key:?}");
         }
     }
 }
 
 #[test]
-fn older_producers_and_new_ones_exclude_each_other() {
+fn go_and_rust_producers_exclude_each_other() {
     for (server, url) in server_and_cluster() {
         let prod = connect(&url, "prod");
-        assert!(old_producer_locks(&server, "theirs") && is_duplicate(&prod, "theirs"));
-        assert!(!is_duplicate(&prod, "ours") && !old_producer_locks(&server, "ours"));
+        assert!(go_producer_locks(&server, "theirs") && is_duplicate(&prod, "theirs"));
+        assert!(!is_duplicate(&prod, "ours") && !go_producer_locks(&server, "ours"));
     }
 }
 
@@ -114,7 +114,7 @@ fn delayed_and_periodic_tasks_run_while_another_group_holds_their_locks() {
         assert_eq!(ran, [(true, "delayed".to_owned()), (true, "periodic".to_owned())]);
         ["prod", "prod", "staging", "staging"]
             .into_iter()
-            .for_each(|group| old_worker_finishes(&server, group));
+            .for_each(|group| go_worker_finishes(&server, group));
     }
 }
 
@@ -138,12 +138,12 @@ fn a_requeued_task_takes_whichever_key_is_free_by_then() {
         assert!(!is_duplicate(&staging, "a"));
         assert_eq!((requeue(), is_duplicate(&prod, "a")), (1, true));
         fail();
-        old_worker_finishes(&server, "staging");
+        go_worker_finishes(&server, "staging");
         // The dead letter names the scoped key, and this task holds the shared one.
         assert_eq!((is_duplicate(&prod, "a"), requeue()), (false, 0));
-        old_worker_finishes(&server, "prod");
-        assert_eq!((requeue(), old_producer_locks(&server, "a")), (1, false));
-        old_worker_finishes(&server, "prod");
+        go_worker_finishes(&server, "prod");
+        assert_eq!((requeue(), go_producer_locks(&server, "a")), (1, false));
+        go_worker_finishes(&server, "prod");
         assert_eq!(locks(&server), 0);
     }
 }

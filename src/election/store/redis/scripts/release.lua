@@ -43,7 +43,7 @@ if notify == '1' then
   has_woken = ok and is_listening
 end
 
--- raise_floor.lua has left this field, which older versions do not read.
+-- raise_floor.lua has left this field, so that the leader could keep its token until now.
 if term.floor then
   if (tonumber(term.floor) or 0) > tonumber(token) then skip_tokens(term_key, term.floor, id) end
   redis.call('HDEL', term_key, 'floor')

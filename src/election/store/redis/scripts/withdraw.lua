@@ -21,7 +21,7 @@ redis.call('DEL', lease)
 
 local is_own_term = term.holder == id and term.token == token
 if is_own_term then
-  -- All versions treat a parked holder as one without a term.
+  -- A parked holder counts as one without a term.
   redis.call('HSET', term_key, 'holder', parked_by(id), 'until', '0')
   remove_newest_term(term_key, term.terms, token)
 end

@@ -290,7 +290,7 @@ fn forget_deletes_only_the_claims_of_a_large_hash_or_warns_that_it_may_not() -> 
 
 /// Forgets the group with the released permissions and this one. Returns the command's standard error.
 fn forget(server: &Server, right: &str) -> String {
-    let rights = format!("{RELEASED_ACL} ~shop:reports* +zcard +zcount +xrevrange +scan {right}");
+    let rights = format!("{MINIMAL_ACL} ~shop:reports* +zcard +zcount +xrevrange +scan {right}");
     set_user(server, "app", &Vec::from_iter(rights.split_whitespace()));
     let url = server.url().replace("://", "://app:app@");
     let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));

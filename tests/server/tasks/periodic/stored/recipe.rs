@@ -171,7 +171,7 @@ fn the_guides_program_sets_its_schedules_although_it_cannot_list_a_queue() -> Ta
     let server = Server::start();
     let client = Client::builder(server.url(), "shop").call_limit(CAP).connect()?;
     client.set_schedule(note().queue("denied"), "", rarely("unrelated"))?;
-    set_user(&server, "tasks", &Vec::from_iter(RELEASED_ACL.split_whitespace()));
+    set_user(&server, "tasks", &Vec::from_iter(MINIMAL_ACL.split_whitespace()));
 
     let _program = examples::start("stored_schedules", &server.url().replace("://", "://tasks:tasks@"));
     wait_until(|| client.run_schedule("sync-reports").is_ok());

@@ -24,7 +24,7 @@ local function read_data_set(replicas)
   return id .. (syncs or ''), count
 end
 
--- The id has two fields, because earlier releases compare `lineage` with the replication id alone.
+-- Stores the id in two fields: the replication id in `lineage`, and the rest in `syncs`.
 local function record_data_set(term_key, data_set)
   local id, syncs = string.match(data_set, '(%w+)(.*)')
   redis.call('HSET', term_key, 'lineage', id, 'syncs', syncs)

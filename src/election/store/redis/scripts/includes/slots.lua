@@ -3,7 +3,7 @@
 -- Slot N has these fields in the term key, and the first one's name identifies the slot:
 --   standby:N        its entry, `SEEN LIFETIME ID`. A newline and the metadata follow if there is any.
 --   standby:N:rank   `RANK SEEN ID`, for a rank other than the default. It counts only beside the entry with that time and id,
---                    because older releases reuse a slot without touching its rank. rank.lua describes `RANK`.
+--                    so the next standby in a slot does not inherit it. rank.lua describes `RANK`.
 --
 -- An entry cannot grow, since its id and its metadata run to the end. A new value needs a field of its own, as the rank has.
 --#include "../../../../../lua/time.lua"

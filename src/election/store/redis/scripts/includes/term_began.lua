@@ -46,7 +46,7 @@ local function parse_term_count(text)
   return tonumber(text)
 end
 
--- Adds the previous term to the history if it is missing, since older versions record no terms. Returns the count of terms.
+-- Adds the previous term to the history if it is missing, as in formats 1 and 2. Returns the count of terms.
 local function complete_history(term_key, last)
   local count = parse_term_count(last.terms)
   local is_recorded = read_term_token(term_key, count) == last.token
