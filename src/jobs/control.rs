@@ -26,8 +26,8 @@ pub enum JobControl {
 ///
 /// # Errors
 ///
-/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) if no instance
-/// has followed a schedule in this group, or if the job to run was removed from its crontab.
+/// Why the store did not answer, or [`Permanent`](crate::election::ErrorKind::Permanent) if no instance has followed a
+/// schedule in this group, or if the job to run was removed from its crontab.
 pub fn control_job(
     store: &(impl IntoLeaseStore + ?Sized),
     group: &str,

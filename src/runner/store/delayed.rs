@@ -44,11 +44,6 @@ pub(crate) struct DelayedStore<'a> {
 }
 
 impl DelayedStore<'_> {
-    /// Whether the queue has delayed tasks that a Go leader does not move.
-    pub(crate) fn has_own(&mut self) -> Result<bool, Error> {
-        self.session.any_exists(&[self.session.keys.own_delayed()])
-    }
-
     /// Adds delayed tasks of one name. Returns for each its id and its draft, or why it was not added. A task counts as added
     /// once this many `replicas` have it. The tasks are sent in parts of a bounded size.
     pub(crate) fn dispatch(

@@ -185,7 +185,8 @@ fn warn_of_go_leader(instance: &Instance) -> Duration {
     let periodic = if instance.schedules.is_empty() { "" } else { "no periodic task runs until then; " };
     log::warn!(
         "group {:?}: the Go instance {:?} leads and moves the delayed tasks; it can change long numbers in them, run cancelled \
-         ones, and never run those that it does not know; {periodic}restart it, and a Rust instance will lead",
+         ones, and never run those that it does not know or cannot see, such as those with headers; \
+         {periodic}restart it, and a Rust instance will lead",
         instance.store.keys.group,
         leader.id,
     );

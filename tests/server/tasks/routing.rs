@@ -218,9 +218,11 @@ fn a_go_leader_sees_only_plain_tasks_of_the_main_queue_and_the_others_wait_with_
         due().queue("bulk").send(&bulk).expect("dispatched");
         let (_runner, runs) = start(TaskRunner::builder(server.url(), "shop").add_queue("bulk"));
         wait_for_value(true, || {
-            warnings.lock().expect("no panic").iter().any(|text| {
-                text.contains(id) && text.contains("are waiting") && text.contains("is a Go instance")
-            })
+            warnings
+                .lock()
+                .expect("no panic")
+                .iter()
+                .any(|text| text.contains(id) && text.contains("such as those with headers"))
         });
 
         // Once a runner has registered, a client's own idea of the main queue no longer counts.

@@ -1,7 +1,7 @@
-//! Warns if the group's leader leaves chores undone, because it is a Go instance or no task runner at all.
+//! Warns if the group's leader leaves the chores undone, because it is no task runner.
 //!
-//! Every task runner of this crate writes a *record* of itself to the server. A leader without a fencing token is a Go
-//! instance. One that has a token but no record is probably a plain elector with the same group name.
+//! Every task runner of this crate writes a *record* of itself to the server. A leader that has a fencing token but no record is
+//! probably a plain elector with the same group name. A Go leader has no token, and gets a warning of its own.
 
 use std::time::Duration;
 
@@ -13,8 +13,6 @@ use crate::runner::worker::instance::Instance;
 const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// How many checks must miss the leader's record, since a runner can win the election before it has written one.
 const MISSES_TO_WARN: u32 = 3;
-/// How often to look for tasks that a Go leader leaves waiting.
-const CHECK_WAITING_EVERY: Duration = Duration::from_secs(5);
 const WARN_EVERY: Duration = Duration::from_secs(10 * 60);
 
 /// What is known about the current leader. A task runner of this crate costs a single command.
@@ -28,8 +26,8 @@ pub(super) struct LeaderCheck {
 }
 
 impl LeaderCheck {
-    /// Looks up the leader's record, unless this instance or nobody leads. Warns if the record stays missing, or if a
-    /// Go leader leaves tasks waiting. Returns when to run again.
+    /// Looks up the leader's record, unless this instance, a Go instance or nobody leads. Warns if the record stays
+    /// missing. Returns when to run again.
     pub(super) fn run(
         &mut self,
         instance: &Instance,
@@ -37,7 +35,11 @@ impl LeaderCheck {
     ) -> Result<Instant, Error> {
         let now = Instant::now();
         let next = now + CHECK_EVERY;
-        let leader = instance.elector.status().leader.filter(|leader| leader.id != instance.id);
+        let leader = instance
+            .elector
+            .status()
+            .leader
+            .filter(|leader| leader.id != instance.id && leader.token.is_some());
         let Some(leader) = leader else { return Ok(next) };
 
         if leader.id != self.leader_id {
@@ -47,36 +49,13 @@ impl LeaderCheck {
             return Ok(next);
         }
 
-        if leader.token.is_none() {
-            self.check_go_leader(instance, connection, now)?;
-        } else if instance.store.session(connection).instances().has_record(&self.leader_id)? {
+        if instance.store.session(connection).instances().has_record(&self.leader_id)? {
             // This leader does all chores, and needs no further check.
             self.skip_until = Some(Instant::NEVER);
         } else {
             self.count_missing_record(instance, now);
         }
         Ok(next)
-    }
-
-    /// Warns if tasks are waiting that a Go leader does not see. Postpones the next check, and for longer after a
-    /// warning.
-    fn check_go_leader(
-        &mut self,
-        instance: &Instance,
-        connection: &mut BoundedConnection,
-        now: Instant,
-    ) -> Result<(), Error> {
-        self.skip_until = Some(now + CHECK_WAITING_EVERY);
-        if let Some(queue) = waiting_queue(instance, connection)? {
-            log::warn!(
-                "group {:?}: delayed or periodic tasks of queue {queue:?} are waiting, because the leader {:?} is a Go \
-                 instance, which cannot see them; restart it, so that a Rust instance can take over",
-                instance.store.keys.group,
-                self.leader_id,
-            );
-            self.skip_until = Some(now + WARN_EVERY);
-        }
-        Ok(())
     }
 
     /// Notes that the leader has not recorded itself as a task runner, and warns once that has happened [`MISSES_TO_WARN`] times.
@@ -94,25 +73,6 @@ impl LeaderCheck {
         );
         self.skip_until = Some(now + WARN_EVERY);
     }
-}
-
-/// The name of the first of this instance's queues with periodic or delayed tasks that a Go leader does not see, if any.
-fn waiting_queue<'a>(
-    instance: &'a Instance,
-    connection: &mut BoundedConnection,
-) -> Result<Option<&'a str>, Error> {
-    // A Go leader runs none of our schedules.
-    if let Some((queue, _)) = instance.schedules.first() {
-        return Ok(Some(&queue.name));
-    }
-
-    // It moves only the group's shared set of delayed tasks, and no queue's own.
-    for queue in instance.stores() {
-        if queue.session(connection).delayed().has_own()? {
-            return Ok(Some(&queue.name));
-        }
-    }
-    Ok(None)
 }
 
 #[cfg(test)]
