@@ -2,13 +2,12 @@
 # Runs the tests, with and without a server.
 #
 #   tests/run.sh             the quick tests: every feature, and every guarantee of the election
-#   tests/run.sh --heavy     the others: those with `#[ignore = "slow"]`, and the frozen programs of older releases
+#   tests/run.sh --heavy     the others: those with `#[ignore = "slow"]`, and the frozen programs of the last release
 #   tests/run.sh --all       both
 #   tests/run.sh FILTER...   those whose path contains one of the filters, quick or heavy
 #
 # `--list` after any of these prints the names instead. Other options after a filter, such as `--show-output`, go to the
-# test programs. tests/soak.sh has the simulation, the generated `endings`, the `rechecks` of old data formats, and the
-# tests that measure time.
+# test programs. tests/soak.sh has the simulation, the generated `endings`, and the tests that measure time.
 #
 # Each test starts its own servers. tests/servers.sh finds the program, or installs it. A test that needs another tool
 # is skipped if that is missing, unless CI is set.
@@ -39,19 +38,15 @@ list() {
 
 # Takes a suite, and writes the paths of its tests to $work/SUITE.quick, .heavy and .all.
 sort_into_tiers() {
-    local newest
-    newest=$(tail -n 1 tests/releases.txt | cut -d ' ' -f 1 | tr . _)
     # `--list` does not show why a test is ignored. `--bench` does, and runs no test either.
-    CARGO_TERM_QUIET=true cargo_test "$1" --bench --format pretty "${filters[@]}" --skip tasks::endings:: --skip ::rechecks:: |
+    CARGO_TERM_QUIET=true cargo_test "$1" --bench --format pretty "${filters[@]}" --skip tasks::endings:: |
         grep -F ' ... ignored' >"$work/reasons"
     touch "$work/$1".{quick,heavy,all}
 
     local path reason its_tier
     while read -r _ path reason; do
-        # Frozen programs cannot be marked.
         case "$path $reason" in
-        "release_$newest::"*) its_tier=quick ;;
-        release_* | *'ignored, slow'*) its_tier=heavy ;;
+        frozen::* | *'ignored, slow'*) its_tier=heavy ;;
         *) its_tier=quick ;;
         esac
         echo "$path" >>"$work/$1.$its_tier"

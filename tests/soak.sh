@@ -13,16 +13,15 @@
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-# The releases, newest first, and the newest data format. Format 1 lacks what the instances of `upgrade` need.
-releases=($(awk '/^[^#]/ && $3 > 1 { print $1 }' tests/releases.txt | tac))
-format=$(awk '/^[^#]/ { format = $3 } END { print format }' tests/releases.txt)
+# The last release, and its data format.
+read -r release _ format _ < <(tail -n 1 tests/releases.txt)
 
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
 timing       8  deadlines, takeovers, handovers and stops, measured
 failover    25  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off; installs haproxy
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
-schedules    3  10,000 stored schedules through kills, deploys and edits, and a rollback; needs the git history
+schedules    3  10,000 stored schedules through kills, deploys and edits, and under a Go leader
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
 dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; installs sqlite3
 endings     15  every state, ending and feature of a task; also with unreadable payloads, refused commands and Lua 5.4
@@ -43,8 +42,8 @@ recipes      2  recipes of the guide with Postgres, ureq and tiny_http, and a pr
 old-locks    3  rolling deploys from redis-py and (but for --short) rslock, and back; installs both
 prefix       1  the server tests of the election again, under a lease prefix and its ACL
 growth       1  threads, descriptors and memory through many changes of the leader
-upgrade     40  each release but the first, and this build, in one group, rolled forward and back; needs the git history
-released    17  every check on every data format, and the tests of the last two releases on this build; needs the git history
+upgrade      4  the last release and this build in one group, rolled forward and back; needs the git history
+released    12  the tests of the last release, and the examples in its docs, on this build; needs the git history
 versions    32  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 windows      5  the library under Wine, alone and in a group with Linux; installs Wine and MinGW
 simulation   7  three million leases in simulated worlds full of faults
@@ -90,11 +89,6 @@ run() {
         QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
             cargo test --test server -- --include-ignored tasks::model::
         ;;
-    schedules)
-        soak schedules::
-        # The last release that does not know stored schedules.
-        tests/scripts/upgrade_from.sh 0.1.5 --exact upgrade::stored::they_wait_while_{the_release_leads,go_holds_the_lease}
-        ;;
     endings) cargo test --test server tasks::endings:: ;;
     dispatch)
         type -P sqlite3 >/dev/null || tests/scripts/install_packages.sh sqlite3
@@ -127,14 +121,14 @@ run() {
         type -P faketime >/dev/null || tests/scripts/install_packages.sh faketime
         soak every::
         ;;
-    timing | tasks | limits | lockouts | logins | shards | problems) soak "$1::" --skip upgrade:: ;;
+    timing | tasks | schedules | limits | lockouts | logins | shards | problems) soak "$1::" --skip upgrade:: ;;
     # The three set-ups run side by side.
     chaos) cargo test --profile "$profile" --test soak -- --test-threads=3 --nocapture chaos:: --skip maintenance:: ;;
     maintenance) cargo test --test soak -- --nocapture chaos::maintenance:: ;;
     chaos-bugs) tests/scripts/plant_chaos_bugs.sh ;;
     cron)
         if ((!short)); then
-            CRON_RELEASE=$(tests/scripts/build_against_release.sh "${releases[0]}" taskrunner)
+            CRON_RELEASE=$(tests/scripts/build_against_release.sh "$release" taskrunner)
             export CRON_RELEASE
         fi
         soak cron::
@@ -146,18 +140,8 @@ run() {
         # These check memory only with all their rounds.
         SOAK_FULL=1 cargo test --test local --test server -- --include-ignored come_and_go lost_leases_leave nobody_reads_any_channel
         ;;
-    upgrade)
-        local release
-        for release in "${releases[@]:0:$((short ? 1 : ${#releases[@]}))}"; do tests/scripts/upgrade_from.sh "$release"; done
-        ;;
-    released)
-        local tested status=0
-        cargo test --test server formats:: -- --include-ignored || status=1
-        for tested in "${releases[@]:0:2}"; do
-            SOAK_FULL=0 tests/scripts/run_old_tests.sh "$tested" || status=1
-        done
-        return "$status"
-        ;;
+    upgrade) tests/scripts/upgrade.sh ;;
+    released) SOAK_FULL=0 tests/scripts/run_old_tests.sh ;;
     versions)
         local server servers skip only=() status=0
         servers=$(tests/servers.sh --all)

@@ -2,7 +2,7 @@
 //!
 //! `cargo bench --bench election` prints the election tables of src/guide/performance.md. It needs Linux, and Redis 7.0 or
 //! later. `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. `-- --against COMMIT` also measures
-//! that commit's elector, which needs the git history, and 0.1.9 or later.
+//! that commit's elector, which needs the git history.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Runs a release's own tests/local and tests/server, from the git history, on the current library and command line.
+# Runs the last release's tests/local and tests/server, from the git history, on the current library and command line.
 #
-#   tests/scripts/run_old_tests.sh RELEASE             all of them
-#   tests/scripts/run_old_tests.sh RELEASE FILTER...   those whose path contains one of the filters
+#   tests/scripts/run_old_tests.sh             all of them, and also the examples in its docs and its application
+#   tests/scripts/run_old_tests.sh FILTER...   the tests whose path contains one of the filters
 #
-# It passes if the failures are exactly those that tests/compat/exceptions.txt lists for this release.
+# It passes if the failures are exactly those that tests/compat/exceptions.txt lists.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
@@ -14,8 +14,8 @@ fail() {
     exit 2
 }
 
-[ "$#" -ge 1 ] || fail "expected a release; see the head of this file"
-release=$1 filters=("${@:2}")
+read -r release _ < <(tail -n 1 tests/releases.txt)
+filters=("$@")
 commit=$(tests/scripts/commit_of_release.sh "$release")
 exceptions=tests/compat/exceptions.txt
 target=${CARGO_TARGET_DIR:-$PWD/target}
@@ -23,12 +23,19 @@ package=$target/released/$commit
 # This test runs by itself. Its proxy lets one script pass at a time, and beside other tests that takes too long.
 solitary=tasks::endings::refusals::no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
 
-# Prints this release's exceptions of one kind, `skip` or `fails`.
-entries() {
-    awk -v kind="$1" -v release="$release" '$1 == kind && ($2 == "all" || index("," $2 ",", "," release ","))' "$exceptions"
-}
+# Prints the exceptions of one kind, each as its path and the rest of its line.
+entries() { sed -n "s/^$1  *//p" "$exceptions"; }
 
-listed() { entries "$1" | awk '{ print $3 }' | sort; }
+listed() { entries "$1" | cut -d ' ' -f 1 | sort; }
+
+# A `changed` test must quote its step from the changelog's entry for this build.
+check_steps() {
+    local steps path words
+    steps=$(sed "/^## $release$/q" CHANGELOG.md | tr -s ' \n' ' ')
+    while read -r path words; do
+        [[ -n $words && $steps = *"$words"* ]] || fail "$exceptions must quote the step in CHANGELOG.md that ends $path"
+    done < <(entries changed)
+}
 
 # Disables a test or a module in the source, because it may no longer compile.
 leave_out() {
@@ -57,13 +64,11 @@ unpack_release() {
 # The package is the current one with two more test programs, so cargo reuses everything that it has built.
 link_package() {
     local program
-    ln -sf "$PWD"/{src,tests,benches,README.md} "$package"
+    ln -sf "$PWD"/{src,tests,benches,README.md,CHANGELOG.md} "$package"
     cp Cargo.toml Cargo.lock "$package"
-    # If the release's harness is a package, it replaces ours, and uses the current library.
-    if [ -d "$package/release/tests/harness" ]; then
-        sed -i 's|path = "tests/harness|path = "release/tests/harness|' "$package/Cargo.toml"
-        sed -i 's|path = "\.\./\.\."|path = "../../.."|' "$package/release/tests/harness/Cargo.toml"
-    fi
+    # The release's harness replaces ours, and uses the current library.
+    sed -i 's|path = "tests/harness|path = "release/tests/harness|' "$package/Cargo.toml"
+    sed -i 's|path = "\.\./\.\."|path = "../../.."|' "$package/release/tests/harness/Cargo.toml"
     for program in local server; do
         printf '\n[[test]]\nname = "%s"\npath = "%s"\n' "$program-$commit" "release/tests/$program/main.rs"
     done >>"$package/Cargo.toml"
@@ -72,6 +77,31 @@ link_package() {
 run() {
     cargo test --manifest-path "$package/Cargo.toml" --target-dir "$target" --test "$1-$commit" -- \
         --include-ignored "${@:2}"
+}
+
+# Cargo runs only the doctests of the package's own library, so a wrapper gives rustdoc the release's docs in its place.
+run_doc_examples() {
+    local docs=$package/docs file page
+    mkdir -p "$docs"
+    while read -r file; do
+        page=$(tr -c '[:alnum:]\n' _ <<<"$file")
+        case $file in
+        *.md) cat "$package/release/$file" ;;
+        *) sed -n 's|^ *//[/!] \?||p' "$package/release/$file" ;;
+        esac >"$docs/$page.md"
+        printf '#[doc = include_str!("%s.md")] pub mod %s {}\n' "$page" "$page"
+    done < <(cd "$package/release" && grep -rl '```' README.md src --include '*.md' --include '*.rs') >"$docs/lib.rs"
+
+    printf '#!/usr/bin/env bash\nexec rustdoc "${@/#src\\/lib.rs/docs/lib.rs}"\n' >"$docs/rustdoc"
+    chmod +x "$docs/rustdoc"
+    RUSTDOC=$docs/rustdoc cargo test --manifest-path "$package/Cargo.toml" --target-dir "$target" --doc | tee "$results/docs" &&
+        grep -q '^test docs/.* ok$' "$results/docs"
+}
+
+test_application() {
+    local manifest=$package/release/src/guide/shop/Cargo.toml
+    sed -i "s|path = \"\.\./\.\./\.\.\"|path = \"$PWD\"|" "$manifest"
+    cargo test --manifest-path "$manifest" --target-dir "$target" --all-targets
 }
 
 # Takes a program and its arguments, runs it, and adds the tests that fail to the results.
@@ -86,7 +116,7 @@ note_failures() {
 # Prints the listed tests that have failed without their expected text.
 other_failures() {
     local path text output
-    entries fails | while read -r _ _ path text; do
+    entries fails | while read -r path text; do
         grep -qxF "$path" "$results/failed" || continue
         output=$(sed -n "/^---- ${path#*::} stdout ----$/,/^---- /p" "$results/${path%%::*}" | tr -d '\0')
         [[ $output = *"$text"* ]] || printf '%s\n' "$path"
@@ -100,7 +130,7 @@ complain() {
     status=1
 }
 
-grep -q "^$release " tests/releases.txt || fail "$release is not a name in tests/releases.txt"
+check_steps
 cmp -s <(listed skip) "$package/left-out" || unpack_release
 link_package
 REDIS_SERVER=$(tests/servers.sh)
@@ -114,18 +144,27 @@ touch "$results/failed"
 for program in local server; do
     run "$program" --list "${filters[@]}" | sed -n "s/^\(.*\): test$/$program::\1/p" >>"$results/all" ||
         fail "tests/$program of $release does not compile; restore what it uses, or skip a private test in $exceptions"
-    note_failures "$program" --skip "$solitary" "${filters[@]}"
+    changed=$(listed changed | sed -n "s/^$program::/--skip /p")
+    note_failures "$program" --skip "$solitary" $changed "${filters[@]}"
 done
-if grep -qxF "server::$solitary" "$results/all"; then note_failures server "$solitary"; fi
+if grep -qxF "server::$solitary" "$results/all"; then note_failures server "$solitary" $changed; fi
 [ -s "$results/all" ] || fail "no test matches: ${filters[*]}"
 
 listed fails >"$results/expected"
 [ "${#filters[@]}" -eq 0 ] || comm -12 <(listed fails) <(sort "$results/all") >"$results/expected"
 sort -o "$results/failed" "$results/failed"
 status=0
+if [ "${#filters[@]}" -eq 0 ]; then
+    run_doc_examples || complain "failed" "an example in the docs of $release"
+    test_application || complain "failed" "the application in the guide of $release"
+    complain "listed in $exceptions, but no test" "$(listed changed | while read -r path; do
+        grep -qF "$path" "$results/all" || echo "$path"
+    done)"
+fi
 complain "failed, but not listed in $exceptions" "$(comm -23 "$results/failed" "$results/expected")"
 complain "listed in $exceptions, but did not fail" "$(comm -13 "$results/failed" "$results/expected")"
 complain "listed in $exceptions, but failed in another way" "$(other_failures)"
-printf '\n== %d tests of %s, %d failed, %d expected to fail; %d tests or modules skipped\n' "$(wc -l <"$results/all")" "$release" \
-    "$(wc -l <"$results/failed")" "$(wc -l <"$results/expected")" "$(wc -l <"$package/left-out")"
+printf '\n== %d tests of %s, %d failed, %d expected to fail; %d tests or modules skipped, and %d changed on purpose\n' \
+    "$(wc -l <"$results/all")" "$release" "$(wc -l <"$results/failed")" "$(wc -l <"$results/expected")" \
+    "$(wc -l <"$package/left-out")" "$(listed changed | wc -l)"
 exit "$status"

@@ -43,9 +43,10 @@ fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {
     items
 }
 
-// Each check is listed under the first format that has its data. It also runs on every later format.
+// Each check is listed under the first format that has its data. The newest format gets `all` checks, and so does one with a
+// layout that a later format has replaced. The others only add data to their predecessor, so they get their `own`.
 formats! {
-    format_1 = 1 [
+    format_1 = 1 all [
         election::the_lease_is_respected_and_the_next_token_is_greater,
         queue::the_default_queue_finishes_every_task_once: quick,
         queue::a_named_queue_finishes_every_task_once,
@@ -53,11 +54,11 @@ formats! {
         readme::the_queue_program_runs_old_and_new_tasks,
         timestamps::no_time_of_the_recording_is_left,
     ]
-    format_2 = 2 [
+    format_2 = 2 all [
         election::a_recorded_run_is_not_repeated_within_its_period,
         queue::retries_and_schedules_are_listed,
     ]
-    format_3 = 3 [
+    format_3 = 3 all [
         election::terms_and_runs_are_listed_and_continued,
         election::a_parked_lease_and_its_longest_ttl_are_respected,
         election::shards_are_listed_and_their_next_tokens_are_greater,
@@ -69,7 +70,7 @@ formats! {
         workflows::batches_finish_and_results_and_checkpoints_are_read: quick,
         workflows::an_outbox_is_forwarded_once,
     ]
-    format_4 = 4 [
+    format_4 = 4 all [
         coalescing::a_dispatch_replaces_the_stored_task_of_its_key,
         coalescing::the_newest_version_of_each_key_runs_last,
         dispatch::a_repeated_dispatch_adds_nothing_within_its_window,
@@ -83,25 +84,25 @@ formats! {
         queues::the_runs_of_each_task_are_listed,
         workflows::delayed_steps_and_cancellations_are_finished,
     ]
-    format_5 = 5 [
+    format_5 = 5 all [
         coalescing::a_key_keeps_its_postponement_and_runs_after_its_last_run,
         election::priorities_are_listed_and_dead_standbys_block_no_successor,
         jobs::a_renamed_job_keeps_its_record_through_another_rename,
         outcomes::finished_tasks_are_found_and_counted,
         outcomes::work_that_kept_failing_is_still_a_problem,
     ]
-    format_6 = 6 [
+    format_6 = 6 own [
         coalescing::a_requeue_skips_the_dead_letter_that_a_success_has_superseded,
         crashes::suspects_run_once_and_leave_no_record,
         crashes::a_restart_loop_is_still_a_problem,
         dispatch::a_repeated_bulk_dispatch_adds_nothing_in_either_order_of_its_fields,
         jobs::a_failing_machine_and_leftover_processes_are_still_problems,
     ]
-    format_7 = 7 [
+    format_7 = 7 own [
         crashes::a_suspect_is_shown_with_its_hosts_and_runs_once,
         jobs::a_run_that_failed_after_its_shell_had_succeeded_is_no_success,
     ]
-    format_8 = 8 [
+    format_8 = 8 own [
         every::only_a_run_without_success_is_repeated_within_its_period,
         every::a_later_day_gets_its_run_and_the_stored_one_is_kept,
         stuck::a_task_that_a_purge_has_left_runs_unless_its_group_is_forgotten,
@@ -112,7 +113,7 @@ formats! {
         undone::a_late_job_whose_schedule_is_new_is_only_a_warning,
         undone::a_late_job_does_not_notify_again,
     ]
-    format_9 = 9 [
+    format_9 = 9 own [
         every::a_stored_pause_is_respected,
         every::the_count_of_failures_continues,
         unreadable::a_delayed_task_takes_the_lock_that_it_owes,
@@ -121,30 +122,31 @@ formats! {
         unreadable::a_refused_task_does_not_run_after_a_later_one_with_its_coalescing_key,
         workflows::a_count_that_a_batch_has_received_is_not_added_again,
     ]
-    format_10 = 10 [
+    format_10 = 10 own [
         lockouts::a_standby_answers_a_stored_request,
         lockouts::a_leader_makes_way_for_a_stored_volunteer,
         unreadable::a_delayed_task_stays_unique_under_a_leader_that_does_not_know_it,
     ]
-    format_11 = 11 [
+    format_11 = 11 own [
         election::the_next_token_exceeds_the_one_that_a_fence_has_seen,
         schedules::stored_schedules_are_listed_and_can_be_changed,
         schedules::stored_schedules_follow_their_policy_for_missed_times,
         schedules::what_was_due_on_a_full_server_counts_as_missed,
     ]
-    format_12 = 12 [
+    format_12 = 12 own [
         moves::a_repeated_move_continues_from_its_trace_and_clears_its_claim,
         moves::a_removal_deletes_the_claims_and_traces_of_failed_moves,
         prefixes::leases_under_a_prefix_are_respected_and_the_next_token_is_greater,
         prefixes::groups_under_a_prefix_are_listed_and_keep_their_runs,
         rejections::rejected_terms_are_still_a_problem_and_their_count_continues,
     ]
-    format_13 = 13 [
+    format_13 = 13 own [
         scaling::a_new_leader_continues_from_the_decision_that_was_shared_with_go,
         scaling::the_predicted_wait_allows_for_the_stored_priorities_and_caps,
     ]
-    format_14 = 14 [
+    format_14 = 14 own [
         pace::a_backlog_is_predicted_from_the_stored_runs,
         pace::a_new_run_continues_the_stored_average,
     ]
+    format_15 = 15 all []
 }
