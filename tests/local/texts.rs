@@ -3,16 +3,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The pages outside the rendered guide.
-const OTHER_PAGES: [&str; 7] = [
-    "README.md",
-    "CHANGELOG.md",
-    "CONTRIBUTING.md",
-    "src/README.md",
-    "tests/README.md",
-    "benches/README.md",
-    "src/guide/early_builds.md",
-];
+/// The pages outside `src/guide` that rustdoc shows.
+const README: &str = "README.md";
+const CHANGELOG: &str = "CHANGELOG.md";
+
+/// The pages that only the repository has.
+const CONTRIBUTOR_PAGES: [&str; 4] =
+    ["CONTRIBUTING.md", "src/README.md", "tests/README.md", "benches/README.md"];
 
 fn in_repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
@@ -22,13 +19,17 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).expect("a text")
 }
 
-/// The pages of the guide. `links.md` is not one: it holds the link targets for rustdoc. Nor is `early_builds.md`.
+/// The pages in `src/guide`. `links.md` is not one: it holds the link targets for rustdoc.
 fn guide_pages() -> impl Iterator<Item = PathBuf> {
     let entries = fs::read_dir(in_repository("src/guide")).expect("it exists");
     entries
         .map(|entry| entry.expect("readable").path())
         .filter(|path| path.extension().is_some_and(|it| it == "md"))
-        .filter(|path| !path.ends_with("links.md") && !path.ends_with("early_builds.md"))
+        .filter(|path| !path.ends_with("links.md"))
+}
+
+fn rustdoc_pages() -> impl Iterator<Item = PathBuf> {
+    guide_pages().chain([README, CHANGELOG].map(in_repository))
 }
 
 /// The name and target of each `[name]: target` line.
@@ -56,7 +57,7 @@ fn links(text: &str) -> Vec<&str> {
 #[test]
 fn each_link_leads_to_a_file_and_a_heading() {
     let mut checked = 0;
-    for page in guide_pages().chain(OTHER_PAGES.map(in_repository)) {
+    for page in rustdoc_pages().chain(CONTRIBUTOR_PAGES.map(in_repository)) {
         let text = read(&page);
         for link in links(&text) {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
@@ -79,7 +80,7 @@ fn links_between_pages_work_in_rustdoc_and_in_the_repository() {
     let for_rustdoc = read(&in_repository("src/guide/links.md"));
     let defines = |text: &str, name: &str| definitions(text).any(|(defined, _)| defined == name);
     let is_file = |target: &str| !target.starts_with('#') && !target.contains("://");
-    for page in guide_pages().chain([in_repository("README.md")]) {
+    for page in rustdoc_pages() {
         let (text, page) = (read(&page), page.display());
         assert_eq!(inline_links(&text).find(|target| is_file(target)), None, "{page}: use a named link");
         for (name, _) in definitions(&text).filter(|(_, target)| is_file(target)) {
@@ -95,14 +96,13 @@ fn links_between_pages_work_in_rustdoc_and_in_the_repository() {
 #[test]
 fn a_link_leads_to_the_same_section_in_rustdoc_and_in_the_repository() {
     let for_rustdoc = read(&in_repository("src/guide/links.md"));
-    for page in guide_pages().chain([in_repository("README.md")]) {
+    for page in rustdoc_pages() {
         for (name, target) in definitions(&read(&page)) {
             let Some((file, section)) = target.split_once(".md") else { continue };
             let expected = match file.trim_start_matches("src/guide/") {
                 "../../README" => format!("crate{section}"),
                 "README" => format!("crate::guide{section}"),
-                // Rustdoc does not show these.
-                "CHANGELOG" | "early_builds" => continue,
+                "CHANGELOG" | "../../CHANGELOG" => format!("crate::guide::changelog{section}"),
                 module => format!("crate::guide::{module}{section}"),
             };
             assert!(
@@ -126,21 +126,22 @@ fn each_page_is_in_the_crate_docs_and_in_the_index() {
         assert!(pages.split_whitespace().any(|listed| name == listed), "{file} is not in src/guide.rs");
         assert!(links(&index).contains(&&*file.to_string()), "the index has no link to {file}");
     }
+
+    assert!(modules.contains(CHANGELOG), "{CHANGELOG} is not in src/guide.rs");
+    assert!(links(&index).contains(&"../../CHANGELOG.md"), "the index has no link to {CHANGELOG}");
 }
 
 #[test]
-fn only_the_pages_on_upgrading_name_a_release() {
+fn only_the_changelog_names_a_release() {
     let table = read(&in_repository("tests/releases.txt"));
     let rows = table.lines().filter(|line| !line.starts_with('#'));
     let releases: Vec<_> = rows.filter_map(|row| row.split_whitespace().next()).collect();
     assert!(releases.contains(&"0.1.1"), "{releases:?}");
 
-    for page in
-        guide_pages().filter(|page| !page.ends_with("upgrading.md")).chain([in_repository("README.md")])
-    {
+    for page in rustdoc_pages().filter(|page| !page.ends_with(CHANGELOG)) {
         let text = read(&page);
-        for name in releases.iter().copied().chain([env!("CARGO_PKG_VERSION"), "early_builds.md"]) {
-            assert!(!text.contains(name), "{}: move the remark on {name} to upgrading.md", page.display());
+        for name in releases.iter().copied().chain([env!("CARGO_PKG_VERSION")]) {
+            assert!(!text.contains(name), "{}: move the remark on {name} to {CHANGELOG}", page.display());
         }
     }
 }
