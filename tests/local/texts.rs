@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The pages outside `src/guide` that rustdoc shows.
+// The pages outside `src/guide` that rustdoc shows.
 const README: &str = "README.md";
 const CHANGELOG: &str = "CHANGELOG.md";
 
