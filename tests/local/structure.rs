@@ -39,7 +39,7 @@ const IO_AND_CLOCKS: [&str; 15] = [
 ];
 
 /// The layers of `election`, from the lowest to the highest.
-const ELECTION_LAYERS: [&[&str]; 7] =
+const ELECTION_LAYERS: [&[&str]; 6] =
     [&["model"], &["rules"], &["store"], &["leadership"], &["runtime"], &["elector", "shards"]];
 
 /// Each part of `election::runtime`, and what it may import from the other parts.

@@ -17,7 +17,7 @@ use rustix::net::{AddressFamily, SocketType, bind, getsockname, socket};
 const PEM: &str = "-----BEGIN PRIVATE KEY-----\nhunter2\n-----END PRIVATE KEY-----\n";
 
 /// Every subcommand that connects and then exits. `_` stands for the options under test.
-const SUBCOMMANDS: [&str; 23] = [
+const SUBCOMMANDS: [&str; 22] = [
     "status _",
     "resign _",
     "check _",

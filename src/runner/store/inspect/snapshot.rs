@@ -62,7 +62,7 @@ impl InspectionStore<'_> {
         let mut failure = None;
         for part in [DetailPart::Sets, DetailPart::Runs, DetailPart::Examples] {
             let read = match part {
-                DetailPart::Sets => self.read_sets(&stats, &mut details),
+                DetailPart::Sets => self.read_sets(&mut details),
                 DetailPart::Runs => self.read_runs(&stats, &mut details),
                 DetailPart::Examples => self.read_examples(registry, &stats, &mut details),
             };
@@ -84,7 +84,7 @@ impl InspectionStore<'_> {
 
     /// Reads the size and the first due time of each sorted set in which tasks wait, and samples of the schedules and of the
     /// idle batches.
-    fn read_sets(&mut self, stats: &Stats, details: &mut QueueDetails) -> Result<(), Error> {
+    fn read_sets(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
         // The server's time in Unix ms; a `SetReply` for each of the first four keys below; the ids and expiries of some
         // unfinished batches; the names of some declared schedules (`None` if the user may not sample those); and
         // whether there are stored ones.
