@@ -7,7 +7,6 @@ use harness::electors::key_of;
 use harness::own_process::in_own_process;
 use harness::warnings::warnings;
 use harness::{CAP, Reply, Server, eventually};
-use taskrunner::election::{Elector, RedisStore};
 use taskrunner::runner::{
     Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Queue, Retention, Schedule, Task,
     TaskRunner,

@@ -1,8 +1,8 @@
 //! A new timing or queue neither drops nor repeats an occurrence that has only raced with the leader.
 
 use std::process::Command;
+use std::sync::Barrier;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Barrier, Mutex};
 use std::thread;
 
 use harness::run;
