@@ -1,4 +1,4 @@
-//! Keeps the frozen programs and fixtures frozen. `tests/freeze.sh` adds those of a new release.
+//! Keeps the frozen programs and fixtures frozen. `main.rs` says when a program may change.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,17 +9,10 @@ use sha1::{Digest, Sha1};
 #[test]
 fn no_frozen_file_was_edited_added_or_removed() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/compat");
-    let mut found = BTreeSet::new();
-    for release in names(&root).filter(|name| name.starts_with("release_")) {
-        let declaration = format!("\n    {release}\n");
-        assert!(include_str!("main.rs").contains(&declaration), "main.rs does not compile {release}");
-        for file in names(&root.join(&release)).filter(|name| name.ends_with(".rs")) {
-            found.insert(checksum_line(&root, &format!("{release}/{file}")));
-        }
-    }
-    for file in names(&root.join("../fixtures")).filter(|name| name.ends_with(".tsv")) {
-        found.insert(checksum_line(&root, &format!("../fixtures/{file}")));
-    }
+    let programs = files(&root, "frozen").into_iter().filter(|path| path.ends_with(".rs"));
+    let fixtures = names(&root.join("../fixtures")).filter(|name| name.ends_with(".tsv"));
+    let paths = programs.chain(fixtures.map(|name| format!("../fixtures/{name}")));
+    let found: BTreeSet<_> = paths.map(|path| checksum_line(&root, &path)).collect();
 
     let frozen: BTreeSet<_> = include_str!("SHA1SUMS").lines().map(str::to_owned).collect();
     let changed: BTreeSet<_> =
@@ -37,7 +30,16 @@ fn checksum_line(root: &Path, path: &str) -> String {
     format!("{sum}  {path}")
 }
 
-fn names(dir: &Path) -> impl Iterator<Item = String> {
+/// The files at or below this path in `root`, relative to `root`.
+fn files(root: &Path, path: &str) -> Vec<String> {
+    let full_path = root.join(path);
+    if !full_path.is_dir() {
+        return vec![path.to_owned()];
+    }
+    names(&full_path).flat_map(|name| files(root, &format!("{path}/{name}"))).collect()
+}
+
+fn names(dir: &Path) -> impl Iterator<Item = String> + use<> {
     let entries = fs::read_dir(dir).expect("a readable directory");
     entries.map(|entry| entry.expect("a readable entry").file_name().to_string_lossy().into_owned())
 }

@@ -8,15 +8,14 @@ use harness::server::free_port;
 
 use super::LIMIT;
 
-/// An address for `--http`. The loopback address is made of the process id, so no other test run can take the port.
+/// An address for `--http` or `--listen`.
+///
+/// Linux has a whole range of loopback addresses. There it is made of the process id, so that no other test
+/// run can take the port.
 pub(crate) fn http_address() -> String {
     let [_, a, b, c] = std::process::id().to_be_bytes();
-    format!("127.{}.{b}.{c}:{}", a + 1, free_port())
-}
-
-/// Like [`http_address`], on any system. Only Linux has a whole range of loopback addresses.
-pub(crate) fn local_address() -> String {
-    if cfg!(target_os = "linux") { http_address() } else { format!("127.0.0.1:{}", free_port()) }
+    let host = if cfg!(target_os = "linux") { format!("127.{}.{b}.{c}", a + 1) } else { "127.0.0.1".into() };
+    format!("{host}:{}", free_port())
 }
 
 pub(crate) struct Response {

@@ -7,7 +7,7 @@ use super::LIMIT;
 /// Scrapes until the page has every expected line, which is either a `# TYPE` line or a sample.
 ///
 /// A sample such as `tasks{state="dead"} 1` stands for a series of the group `example` that has at least these labels.
-/// A `name` label selects another group. The value `*` stands for any number.
+/// A `name` label selects another group. The value `*` stands for any number, and `+` for a positive one.
 #[track_caller]
 pub(crate) fn wait_for_metrics(mut scrape: impl FnMut() -> String, expected: &str) {
     eventually(LIMIT, || {
@@ -25,7 +25,11 @@ fn is_sample_of(line: &str, wanted: &str) -> bool {
     let group = (!wanted.1.iter().any(|label| label.starts_with("name="))).then_some("name=\"example\"");
     name == wanted.0
         && wanted.1.iter().chain(&group).all(|label| labels.contains(label))
-        && value.parse::<f64>().is_ok_and(|value| wanted.2 == "*" || wanted.2.parse() == Ok(value))
+        && value.parse::<f64>().is_ok_and(|value| match wanted.2 {
+            "*" => true,
+            "+" => value > 0.0,
+            number => number.parse() == Ok(value),
+        })
 }
 
 /// The name, labels and value of a sample.

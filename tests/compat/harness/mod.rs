@@ -7,6 +7,7 @@ mod http;
 mod metrics;
 mod process;
 mod redis;
+#[cfg(target_os = "linux")]
 mod shell;
 
 use std::time::Duration;
@@ -15,7 +16,7 @@ pub(crate) use browser::Browser;
 pub(crate) use harness::calendar::distant_interval;
 use harness::{CAP, eventually};
 pub(crate) use harness::{in_own_process, wait_until};
-pub(crate) use http::{http, http_address, http_with, local_address};
+pub(crate) use http::{http, http_address, http_with};
 pub(crate) use metrics::wait_for_metrics;
 pub(crate) use process::Cli;
 pub(crate) use redis::Redis;

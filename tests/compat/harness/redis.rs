@@ -68,11 +68,6 @@ impl Redis {
         format!("{}://{}", self.scheme, self.address())
     }
 
-    /// The path of the server's Unix socket.
-    pub(crate) fn socket(&self) -> String {
-        self.server.socket().display().to_string()
-    }
-
     /// The URL of a server that is down.
     pub(crate) fn unreachable_url(&self) -> String {
         format!("unix://{}", self.file("down.sock").display())
@@ -93,23 +88,22 @@ impl Redis {
         }
     }
 
-    /// Makes the server refuse writes. Returns false if scripts can still write, as on Redis 6.2.
-    pub(crate) fn refuse_writes(&self) -> bool {
-        self.command("CONFIG SET min-replicas-to-write 1");
-        matches!(
-            self.server.command(&["EVAL", "return redis.call('DEL', KEYS[1])", "1", "probe"]),
-            Reply::Error(_)
-        )
-    }
-
-    /// Makes it an error to count what the group `example` has left in `default:queue`.
-    pub(crate) fn make_legacy_queue_unreadable(&self) {
-        self.command("SET default:queue:migration:example wrong-type");
-    }
-
     /// `taskrunner` with these arguments, split at spaces, and with this server in `REDIS_URL`.
     pub(crate) fn cli(&self, args: impl AsRef<str>) -> Cli {
         Cli::new(args.as_ref(), self.server.dir()).env("REDIS_URL", &self.url())
+    }
+
+    /// Repeats a command until it exits with this status.
+    #[track_caller]
+    pub(crate) fn wait_for_status(&self, args: impl AsRef<str>, status: i32) {
+        let args = args.as_ref();
+        eventually(LIMIT, || {
+            let mut process = self.cli(args).spawn();
+            match process.wait() {
+                found if found == status => Ok(()),
+                found => Err(format!("{args} exited with status {found}: {}", process.stderr())),
+            }
+        });
     }
 
     /// Runs a command that is safe to repeat until it does not exit with status 1, and asserts its status.

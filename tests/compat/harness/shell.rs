@@ -1,4 +1,4 @@
-//! Runs `taskrunner` where it needs quoted arguments, a redirection or a terminal.
+//! Runs `taskrunner` where it needs quoted arguments, a redirection or a terminal. It needs GNU tools.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
