@@ -135,7 +135,7 @@ fn small_world(renew_error: RenewErrorPolicy, ppm: [i64; 2], works: bool, story:
             works,
             is_guarded: ppm > 0,
             has_callbacks: ppm < 0,
-            priority: Some(0),
+            priority: 0,
         })
         .to_vec();
     // Right after the first term has begun, and for longer than it lasts without renewal.

@@ -236,10 +236,6 @@ impl Instance {
         now
     }
 
-    pub(super) fn is_old_release(&self) -> bool {
-        self.settings.priority.is_none()
-    }
-
     pub(super) fn ttl(&self) -> Duration {
         self.settings.timing.ttl
     }

@@ -648,16 +648,6 @@ impl Pair<'_> {
             _ => None,
         }
     }
-
-    /// Hides the floor meanwhile, as the scripts of 0.1.5 do not read it.
-    fn as_older_release<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
-        let floor = self.model.keys.floor.take().expect("it was raised");
-        self.admin.command(&["HDEL", self.group.term(), "floor"]);
-        let result = act(self);
-        self.model.keys.floor = Some(floor);
-        self.admin.command(&["HSET", self.group.term(), "floor", &floor.to_string()]);
-        result
-    }
 }
 
 /// That leader would renew for ever, but could neither record a run nor be asked to resign.
@@ -674,26 +664,4 @@ fn a_raised_floor_does_not_revive_a_term_whose_key_was_deleted() {
     pair.send("former leader", Action::RaiseFloor { floor: token });
     assert!(matches!(pair.send("leader", Action::Renew { token }), Answer::Held(_)));
     assert!(pair.acquire("leader", 0) > Some(token));
-}
-
-#[test]
-#[ignore = "needs a server"]
-fn an_older_release_that_wins_below_the_floor_is_not_asked_to_resign_again() {
-    let server = Server::start();
-    let mut admin = server.admin();
-    let mut pair = Pair::new(&server, &mut admin, "mixed");
-    let first = pair.acquire("old a", 1).expect("a win");
-    let floor = first + 120_000_000;
-    pair.send("new", Action::RaiseFloor { floor });
-    assert_eq!(pair.model.keys.resign, Some(first));
-
-    let second = pair.as_older_release(|pair| {
-        pair.send("old a", Action::Release { token: first });
-        pair.acquire("old b", 1).expect("a win")
-    });
-    pair.send("new", Action::RaiseFloor { floor });
-    assert_eq!(pair.model.keys.resign, Some(first));
-
-    pair.as_older_release(|pair| pair.send("old b", Action::Release { token: second }));
-    assert!(pair.acquire("new", 0) > Some(floor));
 }

@@ -70,8 +70,7 @@ pub(super) struct Settings {
     pub(super) is_guarded: bool,
     /// Whether it has callbacks without a guard, which a release waits for only briefly.
     pub(super) has_callbacks: bool,
-    /// `None` for an older release, which ignores all advice on succession.
-    pub(super) priority: Option<i64>,
+    pub(super) priority: i64,
 }
 
 /// Something that goes wrong, and for how long.
@@ -241,7 +240,7 @@ impl Plan {
                 works: dice.below(3) > 0,
                 is_guarded: dice.below(2) == 0,
                 has_callbacks: dice.below(2) == 0,
-                priority: (dice.below(6) > 0).then(|| dice.below(priorities) as i64),
+                priority: dice.below(priorities) as i64,
             })
             .collect();
         let go = !matches!(conditions, Conditions::Calm | Conditions::Failover) && dice.below(4) == 0;
@@ -465,7 +464,7 @@ impl fmt::Display for Plan {
             writeln!(
                 f,
                 "  instance {who}: {timing:?}, {ppm} ppm, works: {works}, guarded: {is_guarded}, \
-                 callbacks: {has_callbacks}, priority: {priority:?}"
+                 callbacks: {has_callbacks}, priority: {priority}"
             )?;
         }
         for Fault { at, lasts, kind } in &self.faults {

@@ -84,7 +84,7 @@ fn world(faults: Vec<Fault>, bug: Option<Bug>) -> Plan {
             works: true,
             is_guarded: false,
             has_callbacks: false,
-            priority: Some(0)
+            priority: 0
         };
         3
     ];
@@ -216,7 +216,7 @@ fn a_lease_that_a_failover_prolongs_can_make_a_later_leader_resign() {
         fault(2600, 0, FaultKind::DeleteTerm),
     ];
     let mut plan = Plan { clocks: vec![60 * TTL, 0, 0], ..world(faults, None) };
-    plan.instances[0].priority = Some(1);
+    plan.instances[0].priority = 1;
 
     let result = run(&plan, &mut Scripted { within: Vec::new(), reaction: MS }, true);
     assert_eq!(result.broken, None, "\n{}", result.trace.join("\n"));

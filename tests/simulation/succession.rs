@@ -19,7 +19,7 @@ fn preferred_leaders(priorities: &[i64], faults: &[Fault], bug: Option<Bug>) -> 
         works: false,
         is_guarded: false,
         has_callbacks: false,
-        priority: Some(*priority),
+        priority: *priority,
     };
     let is_preferred = |seed: &u64| {
         let plan = Plan {

@@ -22,7 +22,7 @@ fn world(seed: u64, left_within: Nanos, bug: Option<Bug>) -> RunResult {
         ppm: dice.below(20_001) as i64 - 10_000,
         origin: 1 << 40,
         works: true,
-        priority: Some(0),
+        priority: 0,
         is_guarded: dice.below(2) == 0,
         has_callbacks: false,
     };
@@ -86,7 +86,7 @@ fn two_lead_on_a_replica_that_is_ahead(ahead: Nanos, strict: Option<Strict>) -> 
         ppm: 0,
         origin: 1 << 40,
         works: false,
-        priority: Some(0),
+        priority: 0,
         is_guarded: false,
         has_callbacks: false,
     };

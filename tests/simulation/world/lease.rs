@@ -121,10 +121,9 @@ impl<C: Chance> World<'_, C> {
             let best = able
                 .clone()
                 .filter(|it| it.started_at + 2 * nanos(it.settings.timing.jitter) + 20 * MS < since)
-                .filter_map(|it| it.settings.priority)
+                .map(|it| it.settings.priority)
                 .max();
-            let winner =
-                self.instances.iter().find(|it| it.id == *holder).and_then(|it| it.settings.priority);
+            let winner = self.instances.iter().find(|it| it.id == *holder).map(|it| it.settings.priority);
             // A jitter that outlasts the reservation can make the second best miss its turn.
             let is_prompt = able.clone().all(|it| it.settings.timing.jitter < RESERVATION / 2);
             self.checker.holds(
@@ -136,12 +135,12 @@ impl<C: Chance> World<'_, C> {
                 || format!("{holder} wins beside a standby with priority {best:?}"),
             );
             // Only an instance that another one outranks, dead or alive, may have to wait.
-            let top = self.instances.iter().filter_map(|it| it.settings.priority).max();
-            let delays = able.map(|it| match (it.settings.priority, it.settings.timing.jitter) {
-                (priority @ Some(_), jitter) if priority < top => {
-                    (nanos(2 * jitter + LONGEST_RESERVATION), nanos(it.ttl()))
-                }
-                (_, jitter) => (nanos(jitter), nanos(it.ttl())),
+            let top = self.instances.iter().map(|it| it.settings.priority).max();
+            let delays = able.map(|it| {
+                let jitter = it.settings.timing.jitter;
+                let is_outranked = Some(it.settings.priority) < top;
+                let delay = if is_outranked { 2 * jitter + LONGEST_RESERVATION } else { jitter };
+                (nanos(delay), nanos(it.ttl()))
             });
             if let Some((delay, ttl)) = delays.min() {
                 self.checker.taken_over(now, delay, ttl);

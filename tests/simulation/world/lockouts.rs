@@ -29,12 +29,9 @@ pub(super) struct LockedOutJob {
 }
 
 impl<C: Chance> World<'_, C> {
-    /// Locks an instance out, unless it is of an older release, which would never make way.
     pub(super) fn lock_out(&mut self, who: usize, until: Nanos) {
-        if !self.instances[who].is_old_release() {
-            self.instances[who].locked_out_until = until;
-            self.watch_lockout(who);
-        }
+        self.instances[who].locked_out_until = until;
+        self.watch_lockout(who);
     }
 
     /// Locks out the leader and these other instances. Returns how long the leader may take to make way.
@@ -126,7 +123,7 @@ impl<C: Chance> World<'_, C> {
 
     fn can_volunteer(&self, who: usize) -> bool {
         let it = &self.instances[who];
-        it.machine.is_some() && !it.is_old_release() && self.now >= it.locked_out_until
+        it.machine.is_some() && self.now >= it.locked_out_until
     }
 
     /// Whether this server would execute a write of this instance now, and the reply would arrive.

@@ -109,26 +109,12 @@ impl<C: Chance> World<'_, C> {
         let (mut result, bug) = (Ok(Answer::Vacant.into()), self.plan.bug);
         // First expire the lease, so that its end does not count as an effect of this request.
         self.expire_lease(node);
-        let is_old = self.instances.get(packet.who).is_some_and(|it| it.settings.priority.is_none());
         self.serve(node, cause, |server, now| {
             let Packet { id, ttl, ask, .. } = &packet;
-            // The scripts of an older release neither name a successor nor give way to one.
-            let hidden = is_old.then(|| std::mem::take(&mut server.keys.standbys.entries));
-            // They know no floor, either.
-            let floor = server.keys.floor.take_if(|_| is_old);
-            let is_raise =
-                matches!(ask, Ask::Ours(LeaseOperation { script: LeaseScript::RaiseFloor { .. }, .. }));
             result = match bug {
-                _ if is_old && is_raise => Ok(Answer::Recorded.into()),
                 Some(bug) => bug.execute(server, now, id, *ttl, ask),
                 None => server.execute(now, id, *ttl, ask),
             };
-            if let Some(hidden) = hidden {
-                server.keys.floor = floor;
-                let standbys = &mut server.keys.standbys;
-                let own = std::mem::take(&mut standbys.entries);
-                standbys.entries = hidden.into_iter().filter(|it| it.id != *id).chain(own).collect();
-            }
         });
         self.note(|| match &packet.ask {
             Ask::Ours(call) => format!("server {node}: {} {:?} -> {result:?}", packet.who, call.script),
@@ -142,9 +128,7 @@ impl<C: Chance> World<'_, C> {
                 .for_each(|who| self.notify(who, node, Input::ReleaseNotified { token: *token }));
         }
         for (id, token) in self.servers.nodes[node].server.named.take() {
-            if let Some(who) =
-                self.instances.iter().position(|it| it.id == id && it.settings.priority.is_some())
-            {
+            if let Some(who) = self.instances.iter().position(|it| it.id == id) {
                 self.notify(who, node, Input::NamedSuccessor { token });
             }
         }

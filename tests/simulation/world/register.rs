@@ -51,7 +51,7 @@ impl<C: Chance> World<'_, C> {
     }
 
     fn checks_token(&self, who: usize) -> bool {
-        self.plan.checks_token >> who & 1 == 1 && !self.instances[who].is_old_release()
+        self.plan.checks_token >> who & 1 == 1
     }
 
     /// Notes the term that a candidate has seen. One look at a win that needs replicas does not show that it is a term.
@@ -112,18 +112,14 @@ impl<C: Chance> World<'_, C> {
     pub(super) fn check_leader_can_write(&mut self) {
         let Some(who) = self.instances.iter().position(|it| it.is_leader(self.now)) else { return };
         let token = self.instances[who].proof.map_or(0, |proof| proof.token);
-        // An older release ignores the floor when it wins.
-        if token >= self.register.highest || self.instances[who].is_old_release() {
+        if token >= self.register.highest {
             return;
         }
         self.checker.holds(self.now, !self.checks_token(who), || {
             format!("the fence shuts instance {who} out, although it checks its token")
         });
         // An instance whose job hangs for good sends no more requests.
-        let mut healers = self
-            .instances
-            .iter()
-            .filter(|it| it.machine.is_some() && it.work.is_none() && !it.is_old_release());
+        let mut healers = self.instances.iter().filter(|it| it.machine.is_some() && it.work.is_none());
         self.checker.holds(self.now, healers.all(|it| it.known_term <= token), || {
             format!("the fence shuts instance {who} out, although a standby knows of a higher token")
         });

@@ -29,8 +29,7 @@ impl<C: Chance> World<'_, C> {
         let it = &mut self.instances[who];
         let id: InstanceId = format!("{who}-{}", it.life).as_str().into();
         let moment = Moment { at: it.local(now), dice };
-        let participant =
-            Participant::Elector { is_candidate: true, priority: it.settings.priority.unwrap_or(0) };
+        let participant = Participant::Elector { is_candidate: true, priority: it.settings.priority };
         it.machine = Some(Machine::new(id.clone(), it.settings.timing, participant, moment));
         it.id = id;
         (it.started_at, it.awake_at, it.driver_at, it.last_event) = (now, now, now, LastEvent::Nothing);
