@@ -1,4 +1,4 @@
-//! The page's shared lock: it is fair, and safe beside the recipes of 0.1.6.
+//! The page's shared lock: it is fair, and safe beside programs that take no advisory lock.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -9,9 +9,9 @@ use super::database::{Address, Connection, Database, Engine};
 use super::guide::{self, Recipe, TIMEOUT};
 use super::programs::{HIGHEST, start_script};
 
-/// The recipes of 0.1.6 take no advisory lock.
-const OLD_SHARE: &str = "BEGIN; SELECT token FROM fences WHERE name = $1 FOR SHARE;";
-const OLD_RAISE: &str = "BEGIN;
+/// These two statements lock only the row, without the page's advisory lock.
+const ROW_ONLY_SHARE: &str = "BEGIN; SELECT token FROM fences WHERE name = $1 FOR SHARE;";
+const ROW_ONLY_RAISE: &str = "BEGIN;
     INSERT INTO fences (name, token) VALUES ($1, $2)
     ON CONFLICT (name) DO UPDATE SET token = GREATEST(fences.token, excluded.token)
     RETURNING token;";
@@ -88,26 +88,26 @@ fn overlap(database: &Address) {
 }
 
 #[test]
-fn old_and_new_recipes_exclude_each_other() {
+fn the_fence_holds_beside_a_program_without_the_advisory_lock() {
     mix_recipes(&Database::create(Engine::Postgres).address);
 }
 
 #[test]
-fn old_and_new_recipes_exclude_each_other_through_pgbouncer() {
+fn the_fence_holds_beside_a_program_without_the_advisory_lock_through_pgbouncer() {
     mix_recipes(&Database::behind_pgbouncer().address);
 }
 
 fn mix_recipes(database: &Address) {
     let [former, successor, observer] = [(); 3].map(|()| database.connect());
-    let new_raise = |token| Recipe::new(Engine::Postgres, token).begin;
-    let old_raise = |token| guide::bind(OLD_RAISE, token);
+    let page_raise = |token| Recipe::new(Engine::Postgres, token).begin;
+    let row_only_raise = |token| guide::bind(ROW_ONLY_RAISE, token);
     raise(&former, Engine::Postgres, 1);
 
     for (token, former_begin, successor_begin) in [
-        (2, guide::share(Engine::Postgres), old_raise(2)),
-        (3, guide::bind(OLD_SHARE, 0), new_raise(3)),
-        (4, new_raise(3), old_raise(4)),
-        (5, old_raise(4), new_raise(5)),
+        (2, guide::share(Engine::Postgres), row_only_raise(2)),
+        (3, guide::bind(ROW_ONLY_SHARE, 0), page_raise(3)),
+        (4, page_raise(3), row_only_raise(4)),
+        (5, row_only_raise(4), page_raise(5)),
     ] {
         // The successor waits for the former leader's transaction.
         assert_eq!(former.number(&former_begin), Ok(token - 1));
