@@ -23,19 +23,15 @@ program=$2
 
 mkdir -p "$source"
 git archive "$commit" | tar -x -C "$source"
-if [ "$program" = taskrunner ]; then
-    program=$source/src/bin/taskrunner.rs
-    # Up to 0.1.2, the binary has the whole command line.
-    [ -f "$program" ] || program=$source/src/bin/taskrunner/main.rs
-fi
+[ "$program" != taskrunner ] || program=$source/src/bin/taskrunner.rs
 # Both builds share the target directory, the lock file and the profile, so that dependencies are compiled once.
 cp Cargo.lock "$source"
 export CARGO_PROFILE_DEV_DEBUG=${CARGO_PROFILE_DEV_DEBUG:-false}
 # Cargo tells the two libraries apart only if their versions differ.
 git show "$commit:Cargo.toml" | sed "s/^version = \"\(.*\)\"/version = \"\1-g$commit\"/" >"$source/Cargo.toml"
-# The programs get our `ctrlc` and `servers`, which older releases lack. A release's own harness would clash with the latter.
-grep -E '^(ctrlc|servers) = ' Cargo.toml | sed "s|path = \"|&$PWD/|" |
-    sed -i -E -e '/^(ctrlc|harness|servers) = /d' -e '/^\[dev-dependencies\]/r /dev/stdin' "$source/Cargo.toml"
+# The programs are written for our `servers`. The release's own harness would clash with it.
+grep '^servers = ' Cargo.toml | sed "s|path = \"|&$PWD/|" |
+    sed -i -E -e '/^(harness|servers) = /d' -e '/^\[dev-dependencies\]/r /dev/stdin' "$source/Cargo.toml"
 cat >>"$source/Cargo.toml" <<TOML
 
 [[example]]
