@@ -7,7 +7,9 @@
 #![allow(clippy::print_stdout, reason = "the test shows its figures")]
 
 mod editor;
+mod go;
 mod judge;
+pub(crate) mod reports;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{process, thread};
@@ -228,10 +230,10 @@ fn pid_of(instance: &str) -> Option<u32> {
 }
 
 /// In Unix ms, like all times of this test. The servers have the same clock.
-fn now() -> u64 {
+pub(crate) fn now() -> u64 {
     unix_ms(SystemTime::now())
 }
 
-fn unix_ms(time: SystemTime) -> u64 {
+pub(crate) fn unix_ms(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).expect("after 1970").as_millis() as u64
 }

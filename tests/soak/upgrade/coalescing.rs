@@ -3,13 +3,13 @@
 use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
-use harness::{CAP, Server, wait_until};
-use taskrunner::runner::{Client, Context, Error, Retry, Task, TaskResult, TaskRunner};
+use harness::{CAP, Server};
+use taskrunner::runner::{Client, Error, Task, TaskResult};
 
 use super::fleet::MixedGroup;
+use super::instance::Payload;
 use super::ledger::Build;
-use super::release_4f39bc6::Payload;
-use super::{GROUP, create_users, format, is_skipped_unless};
+use super::{GROUP, create_users};
 
 const STREAM: &str = "shop:queue";
 const HOUR: Duration = Duration::from_secs(3600);
@@ -46,9 +46,6 @@ fn wait_for_version(fleet: &mut MixedGroup, keys: Range<u32>, version: u64) {
 
 #[test]
 fn the_release_runs_the_last_payload_of_each_key() -> TaskResult {
-    if is_skipped_unless(format() >= 3) {
-        return Ok(());
-    }
     let server = Server::start();
     create_users(&server, "");
     let client = Client::builder(server.url(), GROUP).call_limit(CAP).connect()?;
@@ -84,51 +81,6 @@ fn the_release_runs_the_last_payload_of_each_key() -> TaskResult {
     wait_for_version(&mut fleet, 0..KEYS, 29);
     fleet.stop_oldest();
 
-    assert_no_script_has_failed(&server);
-    Ok(())
-}
-
-#[test]
-fn the_release_finishes_keys_with_a_postponement_a_last_run_or_an_open_batch() -> TaskResult {
-    if is_skipped_unless(matches!(format(), 3 | 4)) {
-        return Ok(());
-    }
-    let server = Server::start();
-    create_users(&server, "");
-    // Otherwise the first scripts of a runner can fail with NOGROUP.
-    for stream in ["shop:queue", "shop:other"] {
-        server.command(&["XGROUP", "CREATE", stream, GROUP, "0", "MKSTREAM"]);
-    }
-    let client = Client::builder(server.url(), GROUP).call_limit(CAP).connect()?;
-    let task = Task::new("plain").coalesce_by(|(key, _): &Payload| key.to_string());
-    let version = |key: u32, version| (key, Duration::from_nanos(version));
-
-    // Key 0 postpones itself. Key 1 keeps its last run, since this earlier entry stays in the stream.
-    let unhandled = Task::<()>::new("unhandled").dispatch(&client, &())?;
-    change(&client, 0..2, 1..2)?;
-    let run = |_: &Context, (key, _): Payload| if key == 0 { Err(Retry::postpone(HOUR)) } else { Ok(()) };
-    let runner = TaskRunner::builder(server.url(), GROUP).call_limit(CAP).task(&task, run).start()?;
-    wait_until(|| client.stats().is_ok_and(|stats| (stats.length, stats.failing) == (1, 1)));
-    runner.stop(CAP)?;
-    client.cancel(&unhandled)?;
-    change(&client, 0..1, 2..3)?;
-    change(&client, 2..3, 1..2)?;
-    let mut batch = client.batch(Task::<()>::new("never"), &())?;
-    batch.add(&task, &version(2, 2))?;
-    task.dispatch_after(&client, &version(1, 2), QUIET)?;
-    assert_eq!(client.stats()?.limited, 2);
-
-    let mut fleet = MixedGroup::new(&server.url());
-    fleet.add(Build::Released);
-    wait_for_version(&mut fleet, 0..3, 2);
-    wait_until(|| {
-        server
-            .command(&["HKEYS", "shop:queue:limit-lanes:shop"])
-            .list()
-            .iter()
-            .all(|it| !it.text().starts_with("plain\t"))
-    });
-    fleet.stop_oldest();
     assert_no_script_has_failed(&server);
     Ok(())
 }

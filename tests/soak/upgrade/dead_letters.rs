@@ -4,15 +4,12 @@ use harness::{CAP, Server};
 use taskrunner::runner::{Client, DeadLetterFilter, TaskResult, TaskState};
 
 use super::fleet::MixedGroup;
+use super::instance::coalescing::correction;
 use super::ledger::Build;
-use super::release_0_1_1::correction;
-use super::{GROUP, create_users, format, is_skipped_unless};
+use super::{GROUP, create_users};
 
 #[test]
 fn a_success_on_one_build_supersedes_a_dead_letter_of_the_other() -> TaskResult {
-    if is_skipped_unless(format() >= 6) {
-        return Ok(());
-    }
     for (failing, succeeding) in [(Build::Released, Build::Current), (Build::Current, Build::Released)] {
         let server = Server::start();
         create_users(&server, "");

@@ -40,6 +40,20 @@ impl MixedGroup {
         assert!(status.success(), "{:?}: {status}", log.id);
     }
 
+    /// Stops the oldest instance while the others are frozen. They continue once `meanwhile` has returned.
+    pub(super) fn stop_oldest_while_others_freeze(&mut self, meanwhile: impl FnOnce()) {
+        let others = self.processes.pids().split_off(1);
+        for pid in &others {
+            self.processes.process(*pid).freeze();
+        }
+        self.processes.process(self.processes.oldest()).close_stdin();
+        meanwhile();
+        for pid in &others {
+            self.processes.process(*pid).thaw();
+        }
+        self.stop_oldest();
+    }
+
     /// Kills the oldest instance at a moment when `condition` holds for it.
     pub(super) fn kill_oldest(&mut self, condition: impl Fn(&Ledger, InstanceId) -> bool) {
         let (mut process, mut log) = self.processes.remove(self.processes.oldest());

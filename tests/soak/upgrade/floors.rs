@@ -6,16 +6,13 @@ use taskrunner::election::{Elector, WorkResult};
 
 use super::fleet::MixedGroup;
 use super::ledger::Build;
-use super::{GROUP, create_users, format, is_skipped_unless};
+use super::{GROUP, create_users};
 
 /// A day in µs, so the server's clock does not catch up with such a token.
 const AHEAD: u64 = 86_400_000_000;
 
 #[test]
 fn the_release_leads_above_a_fence_that_has_rejected_this_build() -> WorkResult {
-    if is_skipped_unless(format() >= 11) {
-        return Ok(());
-    }
     let server = Server::start();
     create_users(&server, "");
     let elector = Elector::builder(server.url(), GROUP).ttl(20 * CAP).wait(20 * CAP).start()?;

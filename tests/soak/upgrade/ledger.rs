@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::release_4f39bc6::TICK_MS;
+use super::instance::idempotency::BULK;
+use super::instance::periodic::{TICK, TICK_MS};
 use super::timeline::Timeline;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +25,8 @@ pub(super) type TaskId = (String, String);
 pub(super) struct Ledger {
     dispatched: BTreeMap<TaskId, InstanceId>,
     finished: BTreeMap<TaskId, Vec<InstanceId>>,
+    /// The builds that have sent each bulk dispatch, by the time in ns at which the call returned.
+    bulk_senders: BTreeMap<String, BTreeMap<u64, Build>>,
     terms: Terms,
     /// The terms of the group that runs a service, from its start to its stop.
     services: Terms,
@@ -60,6 +63,9 @@ impl Ledger {
             [event @ ("dispatched" | "began" | "failed" | "finished"), kind, id, at] => {
                 let task = (kind.to_owned(), id.to_owned());
                 self.timeline.record(by, event, &task, number(at));
+                if (event, kind) == ("dispatched", BULK) {
+                    self.bulk_senders.entry(id.to_owned()).or_default().insert(number(at), by.build);
+                }
                 match event {
                     "dispatched" => _ = self.dispatched.insert(task, by),
                     "finished" => self.finished.entry(task).or_default().push(by),
@@ -126,7 +132,7 @@ impl Ledger {
 
     /// The tasks that have yet to finish: those that were dispatched, and the schedule's runs up to the next one.
     pub(super) fn unfinished(&self) -> Vec<TaskId> {
-        let ticks = self.finished.keys().filter(|(kind, _)| kind == "tick");
+        let ticks = self.finished.keys().filter(|(kind, _)| kind == TICK);
         let next = ticks
             .map(|(kind, due)| (kind.clone(), (due.parse::<u64>().expect("a time") + TICK_MS).to_string()));
         let dispatched = self.dispatched.keys().cloned();
@@ -155,14 +161,21 @@ impl Ledger {
     /// Whether this build has run the schedule's task, and tasks of all these kinds that the other had dispatched.
     pub(super) fn has_shared_tasks(&self, build: Build, kinds: &[&str]) -> Result<(), String> {
         let shared = self.finished.iter().filter(|(task, runs)| {
-            runs[0].build == build
-                && self.dispatched.get(task).map_or(task.0 == "tick", |by| by.build != build)
+            runs[0].build == build && self.dispatched.get(task).map_or(task.0 == TICK, |by| by.build != build)
         });
         let shared: BTreeSet<_> = shared.map(|((kind, _), _)| kind.as_str()).collect();
-        match kinds.iter().chain(&["tick"]).find(|kind| !shared.contains(**kind)) {
+        match kinds.iter().chain(&[TICK]).find(|kind| !shared.contains(**kind)) {
             Some(kind) => Err(format!("the {build:?} build has run no {kind} task of the other")),
             None => Ok(()),
         }
+    }
+
+    /// Whether this build has repeated a bulk dispatch that the other one sent first.
+    pub(super) fn has_repeated_bulk(&self, build: Build) -> bool {
+        self.bulk_senders.values().any(|senders| {
+            let mut builds = senders.values();
+            builds.next() != Some(&build) && builds.any(|sender| *sender == build)
+        })
     }
 
     pub(super) fn summary(&self) -> String {

@@ -3,16 +3,13 @@
 use harness::{CAP, Server};
 use taskrunner::election::{Elector, RenewErrorPolicy, WorkResult};
 
+use super::create_users;
 use super::fleet::MixedGroup;
+use super::instance::electors::{DIGEST, DIGEST_PERIOD};
 use super::ledger::Build;
-use super::release_0_1_3::{DIGEST, PERIOD};
-use super::{create_users, format, is_skipped_unless};
 
 #[test]
 fn a_leader_that_is_locked_out_makes_way_for_the_release() -> WorkResult {
-    if is_skipped_unless(format() >= 10) {
-        return Ok(());
-    }
     let server = Server::start();
     create_users(&server, "");
     // The lease outlasts the test, so only a volunteer can end the term.
@@ -20,7 +17,7 @@ fn a_leader_that_is_locked_out_makes_way_for_the_release() -> WorkResult {
         .ttl(20 * CAP)
         .grace_period(CAP)
         .renew_error(RenewErrorPolicy::Retry)
-        .every(PERIOD, |_| Ok(()))
+        .every(DIGEST_PERIOD, |_| Ok(()))
         .start()?;
     leader.wait_for_leadership(CAP)?;
     // The job needs this command for its record.

@@ -1,27 +1,19 @@
-//! A release and the current build in one group, rolled forward and back under load, with the ACL permissions that the
-//! release documents.
+//! The last release and the current build in one group, rolled forward and back under load, with the ACL permissions that
+//! the release documents.
 //!
-//! `tests/soak.sh` runs these tests once for each release. The instances of both builds run its program, `release_*.rs`, or else
-//! the last one before it. A program wraps the previous one, and can use only what its release has.
+//! The instances of both builds run the program in [`instance`]. `tests/scripts/upgrade.sh` builds it for the release.
 
 #![allow(clippy::print_stdout, reason = "the test shows its figures and the instances' warnings")]
 
 mod coalescing;
 mod dead_letters;
-mod delays;
 mod fleet;
 mod floors;
+mod instance;
 mod ledger;
 mod lockouts;
+mod periodic;
 mod readme;
-mod release_0_1_1;
-mod release_0_1_2;
-mod release_0_1_3;
-mod release_0_1_4;
-mod release_4f39bc6;
-mod release_9215a0f;
-mod release_aed8c8dc;
-mod release_e903b6a8;
 mod scaling;
 mod stored;
 mod suspects;
@@ -29,16 +21,13 @@ mod timeline;
 
 use std::env;
 use std::error::Error;
-use std::ops::Range;
 use std::process::Command;
-use std::time::Duration;
 
 use fleet::MixedGroup;
 use harness::{Server, cluster, rounds, run};
-use ledger::{Build, Ledger};
-use release_4f39bc6::GROUP;
-use taskrunner::election::{RedisStore, RunOutcome, Standby, group_status, history, resign_to};
-use taskrunner::runner::{Client, Task};
+use instance::GROUP;
+use ledger::Build;
+use taskrunner::election::{RedisStore, RunOutcome, group_status, history, resign_to};
 
 const INSTANCES: usize = 3;
 
@@ -59,95 +48,18 @@ fn on_a_cluster_no_task_is_lost_and_two_never_lead() {
     roll_forward_and_back(&format!("redis-cluster://{}", nodes[0].address()), true);
 }
 
-#[test]
-fn a_rollback_to_a_release_without_limits_strands_no_held_back_task() {
-    if is_skipped_unless(format() == 2) {
-        return;
-    }
-    let server = Server::start();
-    create_users(&server, "");
-    let mut fleet = MixedGroup::new(&server.url());
-    let client = Client::builder(server.url(), GROUP).connect().expect("a client");
-    let task = Task::new("plain").concurrency_by(1, |(key, _): &(u32, Duration)| key.to_string());
-    let unfinished = |ledger: &Ledger, numbers: Range<u64>| {
-        numbers.filter(|n| !ledger.is_finished(&("plain".into(), format!("{}-{n}", n % 10)))).count()
-    };
-    fleet.add(Build::Released);
-    for numbers in [0..100, 100..200] {
-        let payloads = numbers.clone().map(|n| (n as u32 % 10, Duration::from_nanos(n)));
-        assert!(task.dispatch_many(&client, payloads).iter().all(Result::is_ok));
-        // The release runs the first task of each key, and cannot see the others.
-        fleet
-            .wait(|ledger| (unfinished(ledger, numbers.clone()) == 90).then_some(()).ok_or("the first ones"));
-        if numbers.start > 0 {
-            assert_eq!(client.inspector().admit_all("queue", |_| {}).expect("admitted"), 90);
-            fleet.wait(|ledger| (unfinished(ledger, 0..200) == 0).then_some(()).ok_or("stranded"));
-        }
-        fleet.add(Build::Current);
-        fleet.wait(|ledger| {
-            match (unfinished(ledger, numbers.clone()), server.command(&["KEYS", "*:limit*"])) {
-                (0, keys) if keys.list().is_empty() => Ok(()),
-                left => Err(left),
-            }
-        });
-        fleet.add(Build::Released);
-        (0..2).for_each(|_| fleet.stop_oldest());
-    }
-    fleet.ledger.check_duplicates(false);
-}
-
 /// The entry point of the current build's instances. Does nothing in any other process.
 #[test]
 #[ignore = "the entry point of a child process"]
 fn run_instance() -> Result<(), Box<dyn Error>> {
-    env::var_os(fleet::IS_INSTANCE).map_or(Ok(()), |_| match env::var("UPGRADE_PROGRAM")?.as_str() {
-        "release_4f39bc6" => release_4f39bc6::main(),
-        "release_9215a0f" => release_9215a0f::main(),
-        "release_e903b6a8" => release_e903b6a8::main(),
-        "release_aed8c8dc" => release_aed8c8dc::main(),
-        "release_0_1_1" => release_0_1_1::main(),
-        "release_0_1_2" => release_0_1_2::main(),
-        "release_0_1_3" => release_0_1_3::main(),
-        "release_0_1_4" => release_0_1_4::main(),
-        other => Err(format!("`run_instance` needs a line for {other}").into()),
-    })
-}
-
-/// A row of `tests/releases.txt`.
-struct Release {
-    commit: &'static str,
-    format: u32,
-    is_last: bool,
-}
-
-fn release() -> Release {
-    let name = env::var("UPGRADE_RELEASE").expect("run `tests/soak.sh upgrade`");
-    let mut rows = include_str!("../../releases.txt")
-        .trim_end()
-        .lines()
-        .map(|row| Vec::from_iter(row.split_whitespace()));
-    let row =
-        rows.find(|row| row.first().is_some_and(|first| *first == name)).expect("the table has the release");
-    Release { commit: row[1], format: row[2].parse().expect("a number"), is_last: rows.next().is_none() }
-}
-
-/// The data format of the release.
-fn format() -> u32 {
-    release().format
-}
-
-/// Returns whether the calling test must be skipped, and says so.
-fn is_skipped_unless(applies: bool) -> bool {
-    if !applies {
-        println!("skipped: this test does not apply to format {}", format());
-    }
-    !applies
+    env::var_os(fleet::IS_INSTANCE).map_or(Ok(()), |_| instance::main())
 }
 
 /// Creates `tasks` with the ACL line of the release's guide and a second queue's keys, and `operator`, who may also
 /// requeue dead letters.
 fn create_users(server: &Server, for_topology: &str) {
-    let page = format!("{}:src/guide/redis.md", release().commit);
+    let commit = env::var("UPGRADE_COMMIT").expect("run `tests/soak.sh upgrade`");
+    let page = format!("{commit}:src/guide/redis.md");
     let git = run(Command::new("git").arg("show").arg(page));
     let guide = String::from_utf8(git.stdout).expect("the guide is text");
     let (_, rest) = guide.split_once("ACL SETUSER tasks ").expect("the guide has a runner's ACL");
@@ -169,9 +81,7 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
                 fleet.add(to);
                 // Halfway, each build leads the mixed group and takes over from the other.
                 if replaced == INSTANCES / 2 {
-                    if format() >= 4 {
-                        wait_for_standbys(&mut fleet, &store);
-                    }
+                    wait_for_standbys(&mut fleet, &store);
                     for build in [to, from] {
                         hand_over(&mut fleet, &store, build);
                         wait_for_backlog(&mut fleet);
@@ -180,37 +90,27 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
                 }
                 // One instance of each rollout crashes. In the first round it is the last of its build.
                 if (replaced + 1 + round) % INSTANCES == 0 {
-                    fleet.kill_oldest(|ledger, id| format() < 3 || ledger.timeline.is_running("ordered", id));
+                    fleet.kill_oldest(|ledger, id| ledger.timeline.is_running("ordered", id));
                 } else {
                     fleet.stop_oldest();
                 }
             }
             // The remaining build has to finish what the other one left, before that one returns.
             wait_for_backlog(&mut fleet);
-            if format() >= 7 {
-                fleet.wait(|ledger| ledger.is_serving(to).then_some(()).ok_or("the service has not moved"));
-            }
-            if format() >= 8 {
-                check_periods(&mut fleet, &store, to);
-            }
-            if format() >= 9 {
-                fleet.wait(|ledger| {
-                    ledger.has_latest_backoff(to).then_some(()).ok_or("the failing job has not moved")
-                });
-                fleet.ledger.check_backoffs();
-            }
+            fleet.wait(|ledger| ledger.is_serving(to).then_some(()).ok_or("the service has not moved"));
+            check_periods(&mut fleet, &store, to);
+            fleet.wait(|ledger| {
+                ledger.has_latest_backoff(to).then_some(()).ok_or("the failing job has not moved")
+            });
+            fleet.ledger.check_backoffs();
         }
     }
     (0..INSTANCES).for_each(|_| fleet.stop_oldest());
     fleet.ledger.check_terms();
     fleet.ledger.check_duplicates(is_cluster);
-    if format() >= 3 {
-        println!("{}", fleet.ledger.timeline.check());
-    }
-    if format() >= 4 {
-        release_e903b6a8::COALESCING
-            .into_iter()
-            .for_each(|kind| println!("{}", fleet.ledger.timeline.check_coalescing(kind)));
+    println!("{}", fleet.ledger.timeline.check());
+    for kind in instance::coalescing::KINDS {
+        println!("{}", fleet.ledger.timeline.check_coalescing(kind));
     }
     println!("{}", fleet.ledger.summary());
 }
@@ -218,16 +118,15 @@ fn roll_forward_and_back(url: &str, is_cluster: bool) {
 /// Waits until this build runs the job of `every`, and checks that no period has had a second success.
 fn check_periods(fleet: &mut MixedGroup, store: &RedisStore, build: Build) {
     fleet.wait(|ledger| ledger.has_latest_run(build).then_some(()).ok_or("the job of `every` has not moved"));
-    let mut runs = fleet.wait(|_| history(store, release_0_1_3::DIGEST)).runs;
+    let mut runs = fleet.wait(|_| history(store, instance::electors::DIGEST)).runs;
     runs.retain(|run| run.outcome == RunOutcome::Succeeded);
     assert!(!runs.is_empty() && runs.is_sorted_by(|later, earlier| later.due > earlier.due), "{runs:#?}");
 }
 
 /// Waits until all instances but the leader are listed, while the group has one more than usual.
 fn wait_for_standbys(fleet: &mut MixedGroup, store: &RedisStore) {
-    let has_priority = |standby: &Standby| format() < 5 || standby.priority > 0;
     fleet.wait(|_| match group_status(store, GROUP).map(|status| status.standbys) {
-        Ok(standbys) if standbys.len() == INSTANCES && standbys.iter().all(has_priority) => Ok(()),
+        Ok(standbys) if standbys.len() == INSTANCES && standbys.iter().all(|it| it.priority > 0) => Ok(()),
         standbys => Err(standbys),
     });
 }
@@ -244,7 +143,7 @@ fn hand_over(fleet: &mut MixedGroup, store: &RedisStore, build: Build) {
         if asked != latest
             && let Ok(status) = group_status(store, GROUP)
         {
-            // Each standby gets its turn, since a release of this build would wake only one of its own.
+            // Each standby gets its turn, since the leader would always wake the one with the highest priority.
             let ids = status.standbys.into_iter().map(|standby| standby.id.to_string());
             let next = ids.min_by_key(|id| named.iter().rposition(|it| it == id)).unwrap_or_default();
             if let Ok(Some(_)) = resign_to(store, GROUP, &next) {
@@ -258,27 +157,17 @@ fn hand_over(fleet: &mut MixedGroup, store: &RedisStore, build: Build) {
 
 /// Waits until this build has continued each kind of work that the other one began.
 fn wait_for_shared_work(fleet: &mut MixedGroup, build: Build) {
-    fleet.wait(|ledger| ledger.has_shared_tasks(build, &release_4f39bc6::KINDS));
-    if format() >= 3 {
-        fleet.wait(|ledger| ledger.has_shared_tasks(build, &release_9215a0f::KINDS));
-        fleet.wait(|ledger| {
-            ledger.timeline.has_resumed(build).then_some(()).ok_or("no checkpoint was resumed")
-        });
-    }
-    if format() >= 4 {
-        fleet.wait(|ledger| {
-            ledger.has_shared_tasks(
-                build,
-                &[&release_e903b6a8::COALESCING[..], &release_e903b6a8::KINDS].concat(),
-            )
-        });
-    }
-    if format() >= 5 {
-        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[release_aed8c8dc::AUDIT]));
-    }
-    if format() >= 6 {
-        fleet.wait(|ledger| ledger.has_shared_tasks(build, &[release_0_1_1::BULK]));
-    }
+    let kinds = [
+        &instance::basic::KINDS[..],
+        &instance::coalescing::KINDS,
+        &instance::idempotency::KINDS,
+        &instance::limits::KINDS,
+        &instance::workflows::KINDS,
+        &[instance::finished::AUDIT],
+    ];
+    fleet.wait(|ledger| ledger.has_shared_tasks(build, &kinds.concat()));
+    fleet.wait(|ledger| ledger.timeline.has_resumed(build).then_some(()).ok_or("no checkpoint was resumed"));
+    fleet.wait(|ledger| ledger.has_repeated_bulk(build).then_some(()).ok_or("no bulk dispatch was repeated"));
 }
 
 /// Waits until every task dispatched so far has finished, while the load continues.

@@ -13,15 +13,11 @@ use rustix::process::Signal;
 
 use super::fleet::IS_INSTANCE;
 use super::ledger::Build;
-use super::{is_skipped_unless, release};
 
 const LEADS: &str = " leads, token ";
 
 #[test]
 fn the_first_program_hands_over_in_both_directions_after_a_stop_and_a_kill() {
-    if is_skipped_unless(release().is_last) {
-        return;
-    }
     let server = Server::start();
     let wait_for_instances = |count| expect_listeners(&mut server.admin(), &key_of("invoices"), count);
     let mut leader = start(Build::Released, &server);

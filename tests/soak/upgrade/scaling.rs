@@ -5,16 +5,13 @@ use taskrunner::runner::{Client, Queue, TaskResult, TaskRunner};
 
 use super::fleet::MixedGroup;
 use super::ledger::Build;
-use super::{GROUP, create_users, format, is_skipped_unless};
+use super::{GROUP, create_users};
 
 /// The release's instance starts with another number.
 const WORKERS: u32 = 7;
 
 #[test]
 fn the_release_takes_the_pool_size_that_this_build_decides() -> TaskResult {
-    if is_skipped_unless(format() >= 13) {
-        return Ok(());
-    }
     let server = Server::start();
     create_users(&server, "~shop:idle*");
     let leader = TaskRunner::builder(server.url().replace("://", "://tasks:password@"), GROUP)

@@ -7,16 +7,13 @@ use harness::{CAP, Server, eventually, run};
 use taskrunner::runner::{Client, Task, TaskResult};
 
 use super::fleet::MixedGroup;
+use super::instance::Payload;
+use super::instance::suspects::{ENDLESS, host};
 use super::ledger::Build;
-use super::release_0_1_2::{ENDLESS, host};
-use super::release_4f39bc6::Payload;
-use super::{GROUP, create_users, format, is_skipped_unless};
+use super::{GROUP, create_users};
 
 #[test]
 fn each_build_keeps_the_hosts_that_the_other_has_recorded() -> TaskResult {
-    if is_skipped_unless(format() >= 7) {
-        return Ok(());
-    }
     let server = Server::start();
     create_users(&server, "");
     let send = |command: String| server.command(&Vec::from_iter(command.split(' ')));

@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::instance::coalescing::{self, QUIET};
+use super::instance::limits::{CONCURRENCY, key};
+use super::instance::period_start;
 use super::ledger::{Build, InstanceId, TaskId};
-use super::release_9215a0f::{CONCURRENCY, key};
-use super::release_e903b6a8::{COALESCING, QUIET, period_start};
 
 #[derive(Default)]
 pub(super) struct Timeline {
@@ -34,7 +35,7 @@ struct Run {
 
 impl Timeline {
     pub(super) fn record(&mut self, by: InstanceId, event: &str, task: &TaskId, at: u64) {
-        if event == "finished" && COALESCING.contains(&&*task.0) {
+        if event == "finished" && coalescing::KINDS.contains(&&*task.0) {
             self.versions.entry(coalescing_key(&task.1)).or_default().push(task.clone());
         }
         let times = self.tasks.entry(task.clone()).or_default();
@@ -69,7 +70,7 @@ impl Timeline {
         let is_newer = |other: &TaskId| {
             other.0 == *kind && self.tasks[other].dispatched.is_none_or(|at| at > sent_at(id))
         };
-        COALESCING.contains(&&**kind)
+        coalescing::KINDS.contains(&&**kind)
             && self.versions.get(&coalescing_key(id)).is_some_and(|all| all.iter().any(is_newer))
     }
 
