@@ -6,6 +6,7 @@
 //! is *retired*.
 
 use std::collections::{BTreeMap, HashSet};
+use std::mem;
 use std::time::Duration;
 
 use super::planner::{NextLook, SchedulePlanner};
@@ -39,6 +40,8 @@ pub(crate) struct DeclaredTimetable {
     applied_at: Option<u64>,
     /// The version at which all schedules were last read.
     read_as_of: Option<DefinitionsVersion>,
+    /// The server's time at the last look, in Unix ms.
+    looked_at: u64,
     /// The bytes of the longest message at that version.
     longest_message: usize,
     /// When to look at each schedule, by name, in Unix ms. `u64::MAX` means never.
@@ -91,7 +94,7 @@ impl DeclaredTimetable {
     }
 
     /// Runs those that are due, and returns when the first one needs a look. Times are in Unix ms.
-    pub(super) fn run(
+    pub(crate) fn run(
         &mut self,
         term: &mut LeaderTerm<'_>,
         planner: &mut SchedulePlanner,
@@ -111,8 +114,8 @@ impl DeclaredTimetable {
         Ok(self.timetable.values().copied().min().unwrap_or(u64::MAX))
     }
 
-    /// Reads the schedules that need a look at this time: all of them if their definitions may have changed.
-    /// Otherwise those that are due or were resumed. `now` is the server's time in Unix ms.
+    /// Reads the schedules that need a look at this time: all of them if their definitions may have changed, or if
+    /// the clock was set back. Otherwise those that are due or were resumed. `now` is the server's time in Unix ms.
     ///
     /// Each one that it returns is `AT_ONCE` in the timetable, until the caller has looked at it and sets its next time.
     fn read_due(&mut self, term: &mut LeaderTerm<'_>, now: u64) -> Result<Vec<ScheduleRecord>, Error> {
@@ -120,8 +123,9 @@ impl DeclaredTimetable {
         let version = self
             .applied_at
             .map(|applied_at| DefinitionsVersion { applied_at, interruptions: term.store().interruptions() });
+        let was_set_back = now < mem::replace(&mut self.looked_at, now);
         let mut store = term.session.schedules();
-        if version.is_none() || version != self.read_as_of {
+        if version.is_none() || version != self.read_as_of || was_set_back {
             let all = store.read_all()?;
             self.timetable = all.iter().map(|schedule| (schedule.name.clone(), AT_ONCE)).collect();
             self.paused.clear();
@@ -180,11 +184,13 @@ impl DeclaredTimetable {
         }
 
         for part in expired.chunks(SCHEDULES_PER_CALL) {
-            for name in term.session.schedules().remove(&term.fence, part)? {
-                on_removed(&name);
-            }
+            let removed = term.session.schedules().remove(&term.fence, part)?;
             for schedule in part {
                 self.look_again(schedule, u64::MAX);
+            }
+            for name in removed {
+                self.timetable.remove(&name);
+                on_removed(&name);
             }
         }
         Ok(())

@@ -271,6 +271,24 @@ fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
 
 #[test]
 #[ignore = "needs a server"]
+fn a_declared_schedule_restarts_after_the_clock_is_set_back() {
+    let (server, mut scheduler) = (Server::start(), PeriodicScheduler::default());
+    let mut leader = Leader::new(&server).holds(&server);
+    let done = || field_of_schedule(&server, "done").parse::<u64>().expect("a time");
+    declare(&server, "every 1m", "plain", true);
+    leader.with(|term| scheduler.run(term)).expect("it leads");
+
+    let (now, ahead) = (server_ms(&server), 30 * 60_000);
+    let PeriodicScheduler { declared, planner, .. } = &mut scheduler;
+    leader.with(|term| declared.run(term, planner, now + ahead, |_| ())).expect("it leads");
+    assert!(done() > now + ahead / 2);
+
+    leader.with(|term| scheduler.run(term)).expect("it leads");
+    assert!(done() <= server_ms(&server));
+}
+
+#[test]
+#[ignore = "needs a server"]
 fn a_set_that_is_applied_in_parts_arrives_whole_whatever_its_names_and_payloads() {
     let (server, odd) = (Server::start(), r#"}"],"\"#);
     let Leader { chores, mut connection, .. } = Leader::new(&server);
