@@ -61,7 +61,7 @@ pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
     let mut found = wait_until(limit, look, has_left)?;
     if !has_left(&found) {
         let message = format!(
-            "it has not stepped down within {limit:?}, but the request stands; it may need more time, or its version is too old to be asked"
+            "it has not stepped down within {limit:?}, but the request stands; it may need more time"
         );
         return Err(CliError::Runtime(message));
     }

@@ -85,12 +85,11 @@ impl Inspector {
     /// A few lookups have to scan, which they do in short steps:
     ///
     /// - **A task that has ended:** the lookup scans the stream and the dead letters, from where the last scan stopped. If
-    ///   another version of taskrunner has stored some of the failing tasks, it scans the failing tasks too.
-    /// - **A task that was requeued, retried or stored as a dead letter by another version:** the lookup makes the same
-    ///   scans.
+    ///   some of the failing tasks are stored in an older format, it scans the failing tasks too.
+    /// - **A task that was requeued, retried or made a dead letter in an older format:** the lookup makes the same scans.
     /// - **A failing task with a backoff under a second:** the lookup scans the failing tasks that are about to be due. The
     ///   first such lookup also scans up to 100,000 stream entries.
-    /// - **A delayed task from another version or language:** the lookup scans the delayed tasks.
+    /// - **A delayed task from another language, or in an older format:** the lookup scans the delayed tasks.
     ///
     /// A delayed task that was postponed because of its size is found only if it is among the next 500 that are due.
     ///
@@ -199,12 +198,12 @@ impl Inspector {
         self.with_queue(queue, |queue| queue.purge(states, &mut progress))
     }
 
-    /// Moves the tasks that [limits](crate::guide::rate_limits) hold back into the queue. Use it if no worker has
-    /// their definition any more, or only Go instances are left. Returns how many it moved, and passes the number so far to
+    /// Moves the tasks that [limits](crate::guide::rate_limits) hold back into the queue. Use it if only Go
+    /// instances are left, or no worker has the tasks' definition any more. Returns how many it moved, and passes the number so far to
     /// `progress` after each step of up to 1,000.
     ///
-    /// Workers then run these tasks as fast as they can, in any order. Remove the limits from the producers first, or
-    /// some tasks may remain.
+    /// Workers then run these tasks as fast as they can, in any order. One that no worker knows becomes a dead letter after an
+    /// hour. Remove the limits from the producers first, or some tasks may remain.
     ///
     /// # Errors
     ///

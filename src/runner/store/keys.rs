@@ -19,7 +19,7 @@ pub(crate) enum DelayedSet {
     /// The group's set, which Go uses, too.
     #[default]
     Shared,
-    /// The queue's set, which they do not know.
+    /// The queue's set, which Go does not know.
     Own,
     /// The queue's set for follow-ups and batch members. Go does not know it, and so cannot drop them uncounted.
     Workflow,

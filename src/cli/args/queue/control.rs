@@ -41,8 +41,10 @@ Exit status:
 pub(super) const ADMIT_NOTES: &str = "\
 Go instances cannot see held-back tasks, nor can workers that lack the task's
 definition. After this command, workers run those tasks as fast as they can, in
-any order. Remove the limits from all producers and workers first. If this
-command is interrupted, run it again to finish.
+any order. One that no worker knows becomes a dead letter after an hour.
+
+Remove the limits from all producers and workers first. If this command is
+interrupted, run it again to finish.
 
 Exit status:
   0  success, even if no task was held back

@@ -62,7 +62,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         TaskLookup::NotFound => "has succeeded, was cancelled or deleted, or never existed.",
         _ => "has probably ended, but this was a quick search. For a full one, use: taskrunner queue show",
     };
-    // A dead letter from another version has no index entry, so a quick search can miss it.
+    // A dead letter of an older format has no index entry, so a quick search can miss it.
     if let Some(letter) = frame.here.get("letter")
         && let Some(letter) = source.letters(&queue, &DeadLetterFilter::ids([letter]).own_group(), 1)?.pop()
     {

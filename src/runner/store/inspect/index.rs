@@ -4,12 +4,12 @@
 //! tasks there are three sorted sets. A search checks what they say, so a stale member does no harm.
 //!
 //! - The **stream** and the **dead letters** each have one with the members `<task id> <entry id>`, in lexical order. A
-//!   short stream is not indexed, and other versions index nothing. So a search that finds no member scans the stream,
+//!   short stream is not indexed, and Go indexes nothing. So a search that finds no member scans the stream,
 //!   adds what is missing, and leaves the *mark* ` <entry id>`, from which the next search continues.
 //! - The **retries** have one with the tasks' ids, under the same scores. Short delays are not indexed. A search scans
 //!   the retries where the two sets differ in number.
 //!
-//! Whoever ends a task removes its member. Other versions do not, so the leader *sweeps*: in one *pass*, it checks
+//! Whoever ends a task removes its member. Go does not, so the leader *sweeps*: in one *pass*, it checks
 //! every member of every index, a batch at a time. Its *fence* lets a script write only during its term.
 
 use redis::{Value, cmd};

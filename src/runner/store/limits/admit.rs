@@ -192,7 +192,7 @@ impl LimitStore<'_> {
             let Some((held_before, held_after)) = counts else {
                 return Err(Error::options(format!(
                     "could not admit the tasks of queue {:?}: a worker that has their limits is running, or was within \
-                     the last 3 s, and would hold them back again; roll back or stop all such workers first",
+                     the last 3 s, and would hold them back again; remove the limits from such workers, or stop them",
                     self.session.store.name,
                 )));
             };

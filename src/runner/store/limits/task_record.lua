@@ -10,7 +10,7 @@
 --   open_batch       for a coalescing task, its batch while that is open
 --   order            for a coalescing task, its order if its id does not give that
 --
--- Without the last two, it ends after its last lane. The scripts of all releases read these values by position.
+-- Without the last two, it ends after its last lane. Stored records are read by position.
 -- So add a new value after `order` in `decode_task`, and to the condition, the list and the count in `encode_task`. Name it in
 -- tests/server/tasks/shortcuts/snapshot.lua too.
 --

@@ -217,8 +217,8 @@ fn may_have_blocked_fetcher(instance: &Instance) -> bool {
     instance.settings.fetchers > 1 || instance.queues.iter().all(has_nothing)
 }
 
-/// Moves failed tasks that are due back to the stream. Usually the leader has done so already, but an older or Go
-/// leader does not.
+/// Moves failed tasks that are due back to the stream. Usually the leader has done so already, but a Go leader
+/// does not.
 ///
 /// Returns whether a search for refused tasks is worthwhile: some retry is due within `LONGEST_OFFER_MS`, the longest
 /// that a refused task waits. Returns false at a stop, or after reporting an error.
