@@ -17,9 +17,10 @@ read -r release commit format _ < <(tail -n 1 tests/releases.txt)
 next=${1:-}
 
 [[ $# -eq 1 && $next =~ ^[0-9]+\.[0-9]+\.[0-9]+$ && $next != "$release" ]] || fail "expected the version after $release"
+grep -qxE "version = \"($release|$next)\"" Cargo.toml || fail "$release is already frozen; add a row to tests/releases.txt"
 git grep -q "^version = \"$release\"" "$commit" -- Cargo.toml || fail "$commit is not version $release; correct tests/releases.txt"
 grep -q "format_$format = $format " tests/server/formats/mod.rs || fail "format $format has no checks; list it in tests/server/formats/mod.rs"
-git diff --quiet HEAD -- 'tests/fixtures/*.tsv' || fail "a fixture has changed; restore it from git"
+git diff --quiet --diff-filter=MD HEAD -- 'tests/fixtures/*.tsv' || fail "a fixture has changed; restore it from git"
 
 sed -i "/^name = \"taskrunner\"$/{n;s/^version = .*/version = \"$next\"/}" Cargo.toml $(git ls-files '*Cargo.lock')
 grep -qx "## $next" CHANGELOG.md || sed -i "s/^## $release$/## $next\n\n&/" CHANGELOG.md

@@ -28,6 +28,11 @@ entries() { sed -n "s/^$1  *//p" "$exceptions"; }
 
 listed() { entries "$1" | cut -d ' ' -f 1 | sort; }
 
+# Copies the paths from its input that no line `changed` begins.
+unchanged() {
+    awk 'FILENAME != "-" { changed[$0]; next } { for (path in changed) if (index($0, path) == 1) next; print }' <(listed changed) -
+}
+
 # A `changed` test must quote its step from the changelog's entry for this build.
 check_steps() {
     local steps path words
@@ -84,6 +89,7 @@ run_doc_examples() {
     local docs=$package/docs file page
     mkdir -p "$docs"
     while read -r file; do
+        [ -n "$(unchanged <<<"docs::$file")" ] || continue
         page=$(tr -c '[:alnum:]\n' _ <<<"$file")
         case $file in
         *.md) cat "$package/release/$file" ;;
@@ -100,7 +106,8 @@ run_doc_examples() {
 
 test_application() {
     local manifest=$package/release/src/guide/shop/Cargo.toml
-    sed -i "s|path = \"\.\./\.\./\.\.\"|path = \"$PWD\"|" "$manifest"
+    [ -n "$(unchanged <<<docs::src/guide/shop)" ] || return 0
+    sed -i "/^taskrunner = /s|path = \"[^\"]*\"|path = \"$PWD\"|" "$manifest"
     cargo test --manifest-path "$manifest" --target-dir "$target" --all-targets
 }
 
@@ -144,10 +151,11 @@ touch "$results/failed"
 for program in local server; do
     run "$program" --list "${filters[@]}" | sed -n "s/^\(.*\): test$/$program::\1/p" >>"$results/all" ||
         fail "tests/$program of $release does not compile; restore what it uses, or skip a private test in $exceptions"
-    changed=$(listed changed | sed -n "s/^$program::/--skip /p")
-    note_failures "$program" --skip "$solitary" $changed "${filters[@]}"
+    unchanged <"$results/all" >"$results/run"
+    names=$(sed -n "/::$solitary$/d; s/^$program:://p" "$results/run")
+    [ -z "$names" ] || note_failures "$program" --exact $names
 done
-if grep -qxF "server::$solitary" "$results/all"; then note_failures server "$solitary" $changed; fi
+if grep -qxF "server::$solitary" "$results/run"; then note_failures server "$solitary"; fi
 [ -s "$results/all" ] || fail "no test matches: ${filters[*]}"
 
 listed fails >"$results/expected"
@@ -157,14 +165,11 @@ status=0
 if [ "${#filters[@]}" -eq 0 ]; then
     run_doc_examples || complain "failed" "an example in the docs of $release"
     test_application || complain "failed" "the application in the guide of $release"
-    complain "listed in $exceptions, but no test" "$(listed changed | while read -r path; do
-        grep -qF "$path" "$results/all" || echo "$path"
-    done)"
 fi
 complain "failed, but not listed in $exceptions" "$(comm -23 "$results/failed" "$results/expected")"
 complain "listed in $exceptions, but did not fail" "$(comm -13 "$results/failed" "$results/expected")"
 complain "listed in $exceptions, but failed in another way" "$(other_failures)"
-printf '\n== %d tests of %s, %d failed, %d expected to fail; %d tests or modules skipped, and %d changed on purpose\n' \
-    "$(wc -l <"$results/all")" "$release" "$(wc -l <"$results/failed")" "$(wc -l <"$results/expected")" \
+printf '\n== ran %d tests of %s, %d failed, %d expected to fail; %d tests or modules skipped, and %d changed on purpose\n' \
+    "$(wc -l <"$results/run")" "$release" "$(wc -l <"$results/failed")" "$(wc -l <"$results/expected")" \
     "$(wc -l <"$package/left-out")" "$(listed changed | wc -l)"
 exit "$status"
