@@ -61,7 +61,7 @@ pub(crate) enum QueueCommand {
     #[command(after_long_help = control::ADMIT_NOTES)]
     Admit(AdmitOptions),
 
-    /// Free the tasks that Go instances cannot see
+    /// Move stranded tasks to where Go instances can see them
     #[command(after_long_help = control::HAND_OVER_NOTES, mut_arg("queue", all_by_default))]
     HandOver(QueueOptions),
 

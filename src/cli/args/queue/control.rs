@@ -29,8 +29,8 @@ Exit status:
 pub(super) const HAND_OVER_NOTES: &str = "\
 Run it after the last Rust instance has stopped. Held-back tasks then run
 without their limits, failing ones without their backoff, and delayed ones when
-they are due. Go ignores headers, results and batches. Unless Go instances are
-running, and no Rust ones, this command only moves what is due.
+they are due. Go ignores headers, results and batches. Tasks that are not due
+are moved only if a Go instance leads and no Rust instance runs.
 
 Exit status:
   0  success, even if some tasks are left, which it then says
