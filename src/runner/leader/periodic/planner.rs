@@ -77,7 +77,8 @@ impl SchedulePlanner {
         schedules: &'a [ScheduleRecord],
         now: u64,
     ) -> Result<NextLooks<'a>, ChoreError> {
-        let leads_since = *self.leads_since.get_or_insert(now);
+        // It is in the future if the clock was set back.
+        let leads_since = *self.leads_since.insert(self.leads_since.map_or(now, |since| since.min(now)));
         if self.led_periods.is_none() && !schedules.is_empty() {
             let started_at = now.saturating_sub(millis(term.chores.started_at.elapsed()));
             self.led_periods = match term.session.schedules().led_periods(&term.fence, started_at, now) {

@@ -280,11 +280,13 @@ fn a_declared_schedule_restarts_after_the_clock_is_set_back() {
 
     let (now, ahead) = (server_ms(&server), 30 * 60_000);
     let PeriodicScheduler { declared, planner, .. } = &mut scheduler;
+    planner.leads_since = Some(now + ahead);
     leader.with(|term| declared.run(term, planner, now + ahead, |_| ())).expect("it leads");
     assert!(done() > now + ahead / 2);
 
     leader.with(|term| scheduler.run(term)).expect("it leads");
     assert!(done() <= server_ms(&server));
+    assert!(scheduler.planner.leads_since <= Some(server_ms(&server)), "nothing later counts as missed");
 }
 
 #[test]
