@@ -38,7 +38,9 @@ impl Clock<'_> {
 
     /// Makes the schedule with this name due, or all of them.
     pub(super) fn make_schedules_due(&self, name: Option<&str>) {
-        let script = "local declared, stored, due_index = unpack(KEYS)
+        let script = "local declared, stored, due_index, declarations = unpack(KEYS)
+            -- Without this note, the leader reads all declared schedules again.
+            redis.call('HDEL', declarations, 'applied:')
             local done, only = (redis.call('TIME')[1] - ARGV[1]) .. '000', ARGV[2]
             for _, key in ipairs({declared, stored}) do
                 for _, field in ipairs(redis.call('HKEYS', key)) do
@@ -49,9 +51,10 @@ impl Clock<'_> {
                     end
                 end
             end";
-        let [declared, stored, due_index] =
-            ["schedules", "stored-schedules", "stored-due"].map(|key| self.of_stream(key));
-        let command = ["EVAL", script, "3", &declared, &stored, &due_index, &YEAR.as_secs().to_string()];
+        let [declared, stored, due_index, declarations] =
+            ["schedules", "stored-schedules", "stored-due", "declarations"].map(|key| self.of_stream(key));
+        let year = YEAR.as_secs().to_string();
+        let command = ["EVAL", script, "4", &declared, &stored, &due_index, &declarations, &year];
         self.run(&[&command, name.as_slice()].concat());
         self.wake("schedules");
     }
