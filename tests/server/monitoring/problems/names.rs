@@ -320,7 +320,9 @@ fn a_name_in_a_nested_object_does_not_hide_a_dead_letter() {
 
 fn shop_with_dead_mails(errors: &[&str]) -> Shop {
     let shop = Shop::new();
-    let _runner = shop.instance().task("mail", succeed).start().expect("it starts");
+    let runner = shop.instance().task("mail", succeed).start().expect("it starts");
+    // Without a term, nothing shows that the group exists.
+    runner.elector().wait_for_leadership(CAP).expect("it leads");
     // They are a millisecond apart, so an age would be wrong by the time it is pasted.
     let first_ms = (UNIX_EPOCH.elapsed().expect("a time") - MINUTE).as_millis();
     let mut admin = shop.server.admin();
