@@ -130,6 +130,12 @@ other_failures() {
     done
 }
 
+# Prints the paths of the lines `changed` that begin no test.
+unknown_changes() {
+    local path
+    for path in $(listed changed); do [[ $path = docs::* ]] || grep -q "^$path" "$results/all" || echo "$path"; done
+}
+
 # Prints a heading and the tests that make this run fail, if there are any.
 complain() {
     [ -n "$2" ] || return 0
@@ -163,6 +169,7 @@ listed fails >"$results/expected"
 sort -o "$results/failed" "$results/failed"
 status=0
 if [ "${#filters[@]}" -eq 0 ]; then
+    complain "listed in $exceptions as changed, but no such test" "$(unknown_changes)"
     run_doc_examples || complain "failed" "an example in the docs of $release"
     test_application || complain "failed" "the application in the guide of $release"
 fi
