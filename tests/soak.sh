@@ -146,8 +146,10 @@ run() {
         local server servers skip only=() status=0
         servers=$(tests/servers.sh --all)
         ((!short)) || only=(election::store:: runner::leader:: one_leader:: fencing:: tasks::work::
-            "formats::format_$format::" scripts::the_server check_tasks::it_passes_)
+            "formats::format_$format::server::" scripts::the_server check_tasks::it_passes_)
         while IFS= read -r server <&3; do
+            # The other tests run on the system's server, which is a Redis 7 on Debian.
+            [[ $short = 0 || $server != */redis-7.* ]] || continue
             printf '== %s\n' "${server##*/}"
             skip=(--skip simulation:: --skip properties:: --skip promtool_)
             if [[ $server = */redis-6.2.6 ]]; then
