@@ -102,7 +102,7 @@ impl LeaseLog {
             let ends_us = |ttl: &str| (at_us / 1000 + ttl.parse::<u64>().expect("a ttl")) * 1000;
             let words: Vec<_> = command.trim_matches('"').split("\" \"").collect();
             match words[..] {
-                ["SET", key, winner, "PX", ttl] if key == self.key => {
+                ["SET", key, winner, .., "PX", ttl] if key == self.key => {
                     let before_us = std::mem::replace(&mut self.end_us, ends_us(ttl));
                     self.is_held = true;
                     if winner == id {
