@@ -35,7 +35,7 @@ fn a_handover_in_either_direction_drops_and_repeats_no_occurrence() -> TaskResul
         fleet.add(successor);
         fleet.wait(|_| match group_status(&store, GROUP) {
             Ok(status) if status.standbys.len() == 1 => Ok(()),
-            status => Err(status),
+            status => Err(Box::new(status)),
         });
 
         let began = wait_for_occurrences(&mut fleet);
