@@ -26,7 +26,7 @@ use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, bounded};
+use crossbeam_channel::{Receiver, bounded, never, select};
 
 use super::model::{
     Answer, Error, ErrorKind, Group, HIGHEST_FLOOR, InstanceId, JobAnswer, JobScript, LeaseOperation,
@@ -442,6 +442,11 @@ impl Leadership {
 
     /// Waits until `end`. Fails if the term ends first.
     fn wait_until(&self, end: Instant) -> Result<(), Error> {
+        self.wait_until_or(end, &never())
+    }
+
+    /// Waits until `end`, or for a message. Fails if the term ends first.
+    fn wait_until_or(&self, end: Instant, messages: &Receiver<()>) -> Result<(), Error> {
         loop {
             self.check()?;
             let left = end.time_left();
@@ -449,7 +454,11 @@ impl Leadership {
                 return Ok(());
             }
             // The channel disconnects when the term ends. That can be late, so the wait ends by the deadline, too.
-            self.lost.recv_timeout(left.min(self.remaining())).ok();
+            select! {
+                recv(self.lost) -> _ => {}
+                recv(messages) -> _ => return self.check(),
+                default(left.min(self.remaining())) => {}
+            }
         }
     }
 
@@ -497,7 +506,7 @@ impl Leadership {
         }
     }
 
-    /// Has the election renew the lease at once, which ends the term if the lease is gone.
+    /// Has the election renew the lease at once, which ends the term if the lease has expired.
     pub(crate) fn renew_now(&self) {
         if let Some(link) = &self.shared.link {
             (link.renew_now)();

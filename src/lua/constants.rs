@@ -20,6 +20,8 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 constants! {
     /// Every token is below this. Lua and many JSON readers are exact up to there.
     TOKEN_LIMIT: u64 = (1 << 53) - 1;
+    /// The largest token that a group takes over from elsewhere. It leaves room below the limit for all later terms.
+    HIGHEST_FLOOR: u64 = 9_000_000_000_000_000;
     /// The longest ttl. A standby assumes it for a lease without an expiry.
     LONGEST_LEASE_MS: u64 = DAY_MS;
     /// How many terms, and how many runs, a group keeps.

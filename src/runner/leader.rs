@@ -148,6 +148,9 @@ impl Chores {
         let mut chores = ChoreLoop { chores: TermState::chores(settings), wakeups, callbacks, exiting };
         let mut lockout = LockoutWatch::default();
         while leadership.is_valid() && !state.main.term.session.connection.is_refused_for(CONNECT_LIMIT) {
+            if leadership.take_restore() {
+                state.published.forget();
+            }
             chores.run_all_due(&mut state);
             self.make_way_if_locked_out(leadership, &mut lockout, chores.errors());
             // It sleeps until a chore is due. Any other reason to wake means that the lead is lost or the runner stops.

@@ -130,6 +130,12 @@ pub(super) enum Bug {
     /// The volunteer does not go before standbys that are locked out too.
     VolunteerNotNamed,
 
+    // A server that loses data.
+    /// A record from before a restart or a failover counts as complete.
+    NewServerTrusted,
+    /// So does one that lacks a term which the caller has seen.
+    SeenTermIgnored,
+
     // What strict mode adds.
     /// A win counts that too few replicas have acknowledged.
     UnacknowledgedWinCounts,
@@ -390,6 +396,10 @@ impl Bug {
             (Self::UnknownDataSetTrusted, LeaseScript::Acquire { .. }) if call.strict.is_some() => {
                 term.get_or_insert_default().data_set = here;
             }
+            (Self::NewServerTrusted, _) => server.keys.server = here,
+            (Self::SeenTermIgnored, LeaseScript::Acquire { floor, .. }) => {
+                server.keys.floor = server.keys.floor.max(Some(*floor));
+            }
             (Self::EarlyLossIsAWin, LeaseScript::Acquire { .. }) if lease.is_none() => {
                 term.iter_mut().for_each(|term| term.until = None);
             }
@@ -507,6 +517,14 @@ fn every_planted_bug_of_lockouts_and_fences_breaks_its_promise() {
         (EarlierAnswerCounts, Within, "makes way without a volunteer"),
     ] {
         find(bug, conditions, promise);
+    }
+}
+
+/// Promise 1 holds with default options, whatever the primary loses.
+#[test]
+fn every_planted_bug_about_lost_data_lets_two_lead() {
+    for bug in [Bug::EarlyLossIsAWin, Bug::RenewalRecordsNoEnd, Bug::NewServerTrusted, Bug::SeenTermIgnored] {
+        find(bug, Conditions::Loss, "is promoted while");
     }
 }
 

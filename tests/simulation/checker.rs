@@ -81,6 +81,8 @@ pub(super) enum Cause {
     Released,
     /// Its holder won it again, as a new term.
     Renewed,
+    /// Its holder put it back.
+    Restored,
     /// A fault changed it that no client can prevent.
     Outside,
 }
@@ -93,7 +95,7 @@ impl Checker {
             conditions,
             exact: is_strict
                 || plan.has_planned_failovers()
-                || matches!(conditions, Conditions::Calm | Conditions::Within),
+                || matches!(conditions, Conditions::Calm | Conditions::Within | Conditions::Loss),
             broken: None,
             figures: Figures { worlds: 1, ..Figures::default() },
             last_token: 0,
@@ -134,12 +136,25 @@ impl Checker {
         let last = self.last_token;
         let excused = self.may_repeat_tokens();
         // Two primaries can give the same token in one microsecond. Who leads shows that only one of them counts.
-        let follows_clock = self.conditions == Conditions::Failover && token + self.clock_spread_us >= last;
+        let follows_clock = self.conditions.has_old_data() && token + self.clock_spread_us >= last;
         self.holds(now, token > last || follows_clock || excused, || {
             format!("token {token} was given after {last}")
         });
         self.last_token = last.max(token);
         self.ended.remove(&token);
+    }
+
+    /// The holder has put its lease back, so the term goes on.
+    pub(super) fn restored(&mut self, token: u64) {
+        self.ended.remove(&token);
+        self.vacant_since = None;
+    }
+
+    /// An instance that has seen no term wins on a server that has lost the whole record. That looks like a new group.
+    pub(super) fn won_as_new_group(&mut self) {
+        if self.conditions == Conditions::Loss && self.figures.promotions > 0 {
+            self.exact = false;
+        }
     }
 
     /// The lease of a term has ended, and its instance still leads for `outlives`.

@@ -57,13 +57,18 @@ struct Pair<'a> {
     now: Nanos,
 }
 
-/// Makes the scripts read the time from a key, so that succession is the same on both sides.
+/// Makes the scripts read the time from a key, so that succession is the same on both sides. The model has no uptime.
 const TEST_CLOCK: &str = "local real = redis
     local function call(name, ...)
       if name == 'TIME' then return {0, real.call('HGET', 'clock', 'micros')} end
       return real.call(name, ...)
     end
-    local redis = {call = call, pcall = real.pcall, error_reply = real.error_reply, sha1hex = real.sha1hex}
+    local function try(name, ...)
+      local reply = real.pcall(name, ...)
+      if name ~= 'INFO' then return reply end
+      return (reply:gsub('uptime_in_seconds', 'unknown'))
+    end
+    local redis = {call = call, pcall = try, error_reply = real.error_reply, sha1hex = real.sha1hex}
     ";
 
 impl<'a> Pair<'a> {
@@ -179,9 +184,9 @@ impl<'a> Pair<'a> {
             }
             _ => None,
         };
-        const FIELDS: [&str; 12] = [
+        const FIELDS: [&str; 14] = [
             "token", "holder", "attempt", "ttl", "lineage", "until", "replicas", "longest", "resign",
-            "counted", "missing", "floor",
+            "counted", "missing", "floor", "server", "lost_at",
         ];
         let command = [&["HMGET", self.group.term()], &FIELDS[..]].concat();
         let fields: Vec<_> = self
@@ -209,7 +214,20 @@ impl<'a> Pair<'a> {
             counted: number(9)
                 .map(|replicas| CountedReplicas { replicas: replicas as u32, missing_since: millis(10) }),
         });
-        GroupKeys { lease, term, resign: number(8), floor: number(11), ..GroupKeys::default() }
+        // The model names a server by its data set.
+        let server = fields[12].as_deref().map(|id| match id {
+            "elsewhere" => id.into(),
+            _ => self.model.lineage.clone(),
+        });
+        GroupKeys {
+            lease,
+            term,
+            resign: number(8),
+            floor: number(11),
+            server,
+            lost_at: millis(13),
+            ..GroupKeys::default()
+        }
     }
 
     /// The fields of the term key on the server.
@@ -271,6 +289,8 @@ impl<'a> Pair<'a> {
                     *until = Duration::ZERO;
                     self.admin.command(&["HSET", term, "until", "0"]);
                 }
+                self.admin.command(&["HDEL", term, "lost_at"]);
+                self.model.keys.lost_at = None;
             }
             3 => {
                 self.admin.command(&["SET", lease, "somebody"]);
@@ -284,7 +304,15 @@ impl<'a> Pair<'a> {
                 // The server has another data set than the one that acknowledged the lease.
                 if let Some(term) = &mut self.model.keys.term {
                     term.data_set = Some("elsewhere".into());
-                    self.admin.command(&["HSET", self.group.term(), "lineage", "elsewhere"]);
+                    self.admin.command(&[
+                        "HSET",
+                        self.group.term(),
+                        "lineage",
+                        "elsewhere",
+                        "server",
+                        "elsewhere",
+                    ]);
+                    self.model.keys.server = Some("elsewhere".into());
                 }
             }
             6 => {
@@ -352,7 +380,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
     let mut admin = server.admin();
     // How often the server checks the time limit of WAIT.
     admin.command(&["CONFIG", "SET", "hz", "500"]);
-    let (mut dice, mut answers) = (Seed::new(seed("the model of the scripts")), [0; 11]);
+    let (mut dice, mut answers) = (Seed::new(seed("the model of the scripts")), [0; 13]);
     for sequence in 0..10 * sequences {
         // Go on for longer if a rare answer has not come yet.
         if sequence >= sequences && !answers.contains(&0) {
@@ -388,7 +416,9 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                     // Sometimes a later attempt has overtaken this one, or no replica acknowledges it.
                     let attempt = (attempts[who] + 2 - dice.below(3)).max(1);
                     attempts[who] = attempts[who].max(attempt);
-                    let floor = *dice.pick(&[0, token, token + 1_000_000, token + (1 << 40)]);
+                    // A floor above the last token parks the lease.
+                    let ahead = if is_orderly { 0 } else { *dice.pick(&[0, 0, 1_000_000, 1 << 40]) };
+                    let floor = *dice.pick(&[0, token, token + ahead]);
                     if !is_orderly && dice.below(8) == 0 {
                         (ttl, strict, replicas) = (SHORT, true, 1);
                     }
@@ -405,7 +435,12 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 5..9 => {
                     // With a longest ttl of zero, the renewal before this one makes the data set known.
                     longest = *dice.pick(&[Duration::ZERO, TTL]);
-                    Action::Renew { token }.into()
+                    if is_orderly || strict || dice.below(2) == 0 {
+                        Action::Renew { token }.into()
+                    } else {
+                        attempts[who] += 1;
+                        Action::Restore { token, attempt: attempts[who], rank: Rank::DEFAULT }.into()
+                    }
                 }
                 9..12 => Action::Release { token }.into(),
                 12 if dice.below(2) == 0 => LeaseScript::Look,
@@ -439,7 +474,9 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                     winner = who;
                     if pair.real_fields().contains_key("unstable") { 10 } else { 0 }
                 }
+                Ok(Answer::Renewed { left: Duration::ZERO, .. }) => 11,
                 Ok(Answer::Renewed { .. }) => 1,
+                Ok(Answer::Held(holding)) if holding.is_lost() => 12,
                 Ok(Answer::Released) => 2,
                 Ok(Answer::Held(holding)) if holding.holder.as_str() == "hold/" => 8,
                 Ok(Answer::Held(holding)) if holding.is_parked() => 3,
@@ -452,7 +489,7 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
             };
             answers[kind] += 1;
             pair.check_keys();
-            if kind == 3 && dice.below(2) == 0 {
+            if matches!(kind, 3 | 12) && dice.below(2) == 0 {
                 pair.meddle(2);
             }
         }
@@ -469,6 +506,8 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
         "reserved",
         "failed",
         "unstable",
+        "restored",
+        "lost",
     ];
     println!("{:?}", kinds.iter().zip(answers).collect::<Vec<_>>());
     assert!(answers.iter().all(|count| *count > 0), "some answer has never come");
@@ -663,5 +702,7 @@ fn a_raised_floor_does_not_revive_a_term_whose_key_was_deleted() {
 
     pair.send("former leader", Action::RaiseFloor { floor: token });
     assert!(matches!(pair.send("leader", Action::Renew { token }), Answer::Held(_)));
+    let let_expire = 2;
+    pair.meddle(let_expire);
     assert!(pair.acquire("leader", 0) > Some(token));
 }

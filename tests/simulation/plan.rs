@@ -51,10 +51,18 @@ pub(super) enum Conditions {
     /// Everything that the promises cover, and lost data after failovers, restarts and deletions. In strict mode there must
     /// still be one leader.
     Failover,
+    /// Default options, while a single primary loses data: in restarts with and without a snapshot, flushes, evictions, and
+    /// failovers to a replica that lags. There must still be one leader.
+    Loss,
 }
 
 impl Conditions {
-    pub(super) const ALL: [Self; 4] = [Self::Calm, Self::Within, Self::Outside, Self::Failover];
+    pub(super) const ALL: [Self; 5] = [Self::Calm, Self::Within, Self::Outside, Self::Failover, Self::Loss];
+
+    /// Whether a server can come back with old data, or be replaced by one that has it.
+    pub(super) fn has_old_data(self) -> bool {
+        matches!(self, Self::Failover | Self::Loss)
+    }
 }
 
 /// One instance.
@@ -217,7 +225,7 @@ impl Plan {
         let dice = &mut seeds;
         let ttl = *dice.pick(&[100, 300, 1_000, 1_000, 5_000, 5_000, 30_000]);
         let fails_over = conditions == Conditions::Failover;
-        let replicas = if fails_over { *dice.pick(&[0, 1, 1, 2, 2, 2, 3, 3]) } else { 0 };
+        let replicas = if conditions.has_old_data() { *dice.pick(&[0, 1, 1, 2, 2, 2, 3, 3]) } else { 0 };
         let most = ttl * if fails_over { *dice.pick(&[1, 1, 3]) } else { 1 };
         let is_strict = fails_over && dice.below(8) > 0;
         let strict =
@@ -243,7 +251,7 @@ impl Plan {
                 priority: dice.below(priorities) as i64,
             })
             .collect();
-        let go = !matches!(conditions, Conditions::Calm | Conditions::Failover) && dice.below(4) == 0;
+        let go = matches!(conditions, Conditions::Within | Conditions::Outside) && dice.below(4) == 0;
         let span = (0..instances.len()).map(|who| longest(&instances[who].timing)).max().unwrap_or(0);
         let mut faults = Vec::new();
         let (mut at, strikes) = (0, 10 + dice.below(50));
@@ -255,6 +263,12 @@ impl Plan {
             };
             let fault = match conditions {
                 Conditions::Failover if dice.below(2) == 0 => draw_loss(dice, &instances, replicas),
+                Conditions::Loss if dice.below(3) == 0 => {
+                    // Two failovers at once would bring an old primary back.
+                    let is_failover = |fault: &&Fault| matches!(fault.kind, FaultKind::Failover { .. });
+                    let may_fail_over = faults.iter().filter(is_failover).all(|it| it.at + it.lasts < at);
+                    draw_loss_on_one_primary(dice, &instances, replicas, may_fail_over)
+                }
                 _ => draw_fault(dice, conditions, &instances, go),
             };
             let (kind, lasts) = fault;
@@ -553,6 +567,24 @@ fn draw_loss(dice: &mut Seed, instances: &[Settings], replicas: usize) -> (Fault
         13 => (FaultKind::DeleteLease, 0),
         14 => (FaultKind::DeleteTerm, 0),
         _ => (FaultKind::Stray(who, node), lasts),
+    }
+}
+
+/// Draws a loss that leaves only one server that takes writes.
+fn draw_loss_on_one_primary(
+    dice: &mut Seed,
+    instances: &[Settings],
+    replicas: usize,
+    may_fail_over: bool,
+) -> (FaultKind, Nanos) {
+    loop {
+        match draw_loss(dice, instances, replicas) {
+            (FaultKind::Failover { to, .. }, lasts) if may_fail_over => {
+                return (FaultKind::Failover { to, old: OldPrimary::Gone, cut: None }, lasts);
+            }
+            (FaultKind::Failover { .. } | FaultKind::Split(_) | FaultKind::Stray(..), _) => {}
+            fault => return fault,
+        }
     }
 }
 

@@ -5,6 +5,7 @@ use super::chance::Random;
 use super::plan::{Conditions, Fault, FaultKind, MS, Nanos, Plan, Settings};
 use super::world::run;
 use crate::election::model::Options;
+use crate::redis::ErrorClass;
 
 const SECOND: Nanos = 1000 * MS;
 const WORLDS: usize = 20;
@@ -59,7 +60,10 @@ fn priorities_survive_an_outage() {
             let outage = [Fault { at: 11 * SECOND, lasts: seconds * SECOND, kind: FaultKind::Restart }];
             assert_eq!(preferred_leaders(priorities, &outage, None), WORLDS, "{priorities:?}, {seconds} s");
         }
-        let outage = [Fault { at: 11 * SECOND, lasts: 20 * SECOND, kind: FaultKind::Restart }];
+        // After a restart, the parked lease gives everybody the time to return.
+        let outage =
+            [Fault { at: 11 * SECOND, lasts: 20 * SECOND, kind: FaultKind::Refuse(ErrorClass::Transient) }];
+        assert_eq!(preferred_leaders(priorities, &outage, None), WORLDS);
         assert!(preferred_leaders(priorities, &outage, Some(Bug::OutageForgotten)) < WORLDS);
     }
 }

@@ -74,12 +74,12 @@ fn two_lead_if_instances_stay_with_the_old_primary() {
 }
 
 #[test]
-fn two_lead_if_the_leader_does_not_renew_after_the_switch() {
-    assert!(some_world_has_two_leaders(SWITCH, Some(Bug::ReconnectIgnored)));
+fn the_lease_stays_parked_for_a_leader_that_does_not_notice_the_switch() {
+    assert!(!some_world_has_two_leaders(SWITCH, Some(Bug::ReconnectIgnored)));
 }
 
 /// Whether two instances lead after a failover that loses nothing, while the leader is cut off.
-fn two_lead_on_a_replica_that_is_ahead(ahead: Nanos, strict: Option<Strict>) -> bool {
+fn two_lead_on_a_replica_that_is_ahead(ahead: Nanos, strict: Option<Strict>, bug: Option<Bug>) -> bool {
     let timing = Options { strict, ..Options::default() }.check().expect("the defaults are valid");
     let instance = Settings {
         timing,
@@ -103,6 +103,7 @@ fn two_lead_on_a_replica_that_is_ahead(ahead: Nanos, strict: Option<Strict>) -> 
             Fault { at: 8100 * MS, lasts: 100 * MS, kind: failover },
         ],
         quiet_at: 8000 * MS + DEMOTION,
+        bug,
         ..Plan::default()
     };
     let Some(broken) = run(&plan, &mut Random::new(0), false).broken else { return false };
@@ -112,8 +113,9 @@ fn two_lead_on_a_replica_that_is_ahead(ahead: Nanos, strict: Option<Strict>) -> 
 
 /// An expiry is replicated as an absolute time. The safety margin is 250 ms.
 #[test]
-fn the_clocks_of_servers_must_agree_within_the_safety_margin_unless_the_group_is_strict() {
-    assert!(!two_lead_on_a_replica_that_is_ahead(200 * MS, None));
-    assert!(two_lead_on_a_replica_that_is_ahead(300 * MS, None));
-    assert!(!two_lead_on_a_replica_that_is_ahead(120_000 * MS, Some(Strict::replicas(2))));
+fn the_clocks_of_servers_need_not_agree() {
+    assert!(two_lead_on_a_replica_that_is_ahead(300 * MS, None, Some(Bug::NewServerTrusted)));
+    assert!(!two_lead_on_a_replica_that_is_ahead(300 * MS, None, None));
+    assert!(!two_lead_on_a_replica_that_is_ahead(120_000 * MS, None, None));
+    assert!(!two_lead_on_a_replica_that_is_ahead(120_000 * MS, Some(Strict::replicas(2)), None));
 }

@@ -5,6 +5,7 @@
 use std::env;
 use std::time::{Duration, Instant};
 
+use harness::electors::expire;
 use harness::leaks::GROWTH_BOUND_KB;
 use harness::procfs::{fd_count, memory_kb, thread_names};
 use harness::{Admin, CAP, Campaign, Server, eventually, in_own_process_within, median, unique_group};
@@ -64,8 +65,8 @@ fn soak() {
         let (from, mut samples, mut changes) = (Instant::now(), Vec::new(), 0);
         let (mut last, mut sampled_at) = (token(&mut admin), Instant::now());
         while from.elapsed() < Duration::from_secs(seconds) || samples.len() < 4 {
-            // This has the effect of an eviction. The leader notices it at its next renewal, and all contend.
-            admin.command(&["DEL", &key]);
+            // The leader notices this at its next renewal, and all contend.
+            expire(&mut admin, &key);
             let before = last;
             last = eventually(CAP, || match token(&mut admin) {
                 token if token != before => Ok(token),

@@ -22,9 +22,9 @@ pub(crate) struct CheckOptions {
 }
 
 pub(super) const NOTES: &str = "\
-If Redis loses the lease, two instances can lead for up to one ttl. This command
-reports server settings that allow that, and missing ACL permissions. Run it
-with the URL that your instances use. It does not affect the election.
+This command reports missing ACL permissions, and server settings that let Redis
+lose the lease. Run it with the URL that your instances use. It does not affect
+the election.
 
 --tasks shows whether the task queue works on this server. It takes a few
 seconds, and at most 30. The Redis user needs a task runner's permissions.

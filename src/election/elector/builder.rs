@@ -676,7 +676,7 @@ impl Builder {
         self
     }
 
-    /// Prevents a second leader after Redis has lost a lease. [`Strict`] says what that costs.
+    /// Prevents a second leader even if Redis loses a lease without a trace. [`Strict`] says what that costs.
     ///
     /// Defaults to not strict.
     pub fn strict(mut self, strict: Strict) -> Self {

@@ -40,6 +40,18 @@ impl Leadership {
         self.wait_until(end)
     }
 
+    /// Whether the lease was restored since the last call. The store may then have lost what the job has written.
+    #[cfg(feature = "runner")]
+    pub(crate) fn take_restore(&self) -> bool {
+        self.shared.restores(self.token).try_recv().is_ok()
+    }
+
+    /// Sleeps until `end`, or until the lease is restored.
+    pub(crate) fn sleep_unless_restored(&self, end: Instant) -> Result<(), Error> {
+        self.with_heartbeat(|heartbeat| heartbeat.note_sleep(end));
+        self.wait_until_or(end, &self.shared.restores(self.token))
+    }
+
     /// Fails once the term has ended. Call it with `?` between the steps of your work, as in the [example above](Self).
     /// For a `bool`, use [`is_valid`](Self::is_valid).
     ///

@@ -21,7 +21,7 @@ use std::sync::{Condvar, Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, never};
 #[cfg(loom)]
 use loom::sync::{Condvar, Mutex, MutexGuard};
 
@@ -158,6 +158,8 @@ pub(super) struct ProvenTerm {
     wakers: BTreeMap<u64, Waker>,
     /// Dropping the sender notifies [`Leadership::lost`]. The term must be invalid by then.
     pub(super) lost: (Sender<()>, Receiver<()>),
+    /// Has a message if the lease was restored since the job last asked.
+    restored: (Sender<()>, Receiver<()>),
 }
 
 /// The guards of one election. They all belong to its latest term, because no term begins while one exists.
@@ -202,6 +204,7 @@ impl ProvenTerm {
             wakers: BTreeMap::new(),
             // This channel carries no message. It only disconnects.
             lost: bounded(0),
+            restored: bounded(1),
         }
     }
 
@@ -429,6 +432,17 @@ impl SharedState {
         state.status.counters.renewals += 1;
         state.status.renewed_at = Some(sent_at);
         true
+    }
+
+    pub(crate) fn note_restore(&self) {
+        if let Some(term) = &self.lock().term {
+            term.restored.0.try_send(()).ok();
+        }
+    }
+
+    /// Gets a message when this term's lease is restored.
+    pub(super) fn restores(&self, token: u64) -> Receiver<()> {
+        self.lock().term_with(token).map_or_else(never, |term| term.restored.1.clone())
     }
 
     /// Sets until when the lease protects the clean-up, for [`Leadership::lease_remaining`]. `None` if it is released or

@@ -11,6 +11,9 @@ use super::strictness::{CountedReplicas, DataSetId, Strictness};
 /// The value of a parked lease begins with this. The id of the instance that parked it follows.
 pub(crate) const PARKED_PREFIX: &str = "hold/";
 
+/// Stands in for the holder while the store may have lost a lease that is still valid. No key has this value.
+const LOST: &str = "hold/lost";
+
 /// What to do about another program's value without an expiry in a custom lease key. It may be data, so nothing advises
 /// deleting it.
 pub(crate) const NO_EXPIRY_ADVICE: &str =
@@ -26,7 +29,7 @@ pub enum Answer {
         /// The token minus the server's time in microseconds. Zero if the token is not larger.
         ahead: Duration,
     },
-    /// To a renew: the lease has its full ttl again.
+    /// To a renew or a restore: the lease has its full ttl again.
     Renewed {
         /// How long the lease would have lasted without the renewal.
         left: Duration,
@@ -51,6 +54,13 @@ pub enum Answer {
     Job(JobAnswer),
 }
 
+impl Answer {
+    /// Whether this answer to a renewal says that the store lacks the lease of the instance with this id, or its record.
+    pub(crate) fn lacks_term_of(&self, id: &InstanceId) -> bool {
+        matches!(self, Self::Vacant) || matches!(self, Self::Held(lease) if lease.holder == *id)
+    }
+}
+
 /// An answer that only a `JobScript` gets. Some of those get `Recorded` or `Outdated` instead.
 #[derive(Clone, Debug, PartialEq)]
 pub enum JobAnswer {
@@ -62,7 +72,7 @@ pub enum JobAnswer {
     Relayed(Box<redis::Value>),
 }
 
-/// A lease that an instance holds, or that strict mode has [parked](Self::is_parked).
+/// A lease that an instance holds, or that is [parked](Self::is_parked).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeldLease {
     /// The lease's value: the holder's id, or the mark of a parked lease.
@@ -83,8 +93,17 @@ pub(crate) struct StrictHolder {
 }
 
 impl HeldLease {
-    /// Whether strict mode has parked the lease, so that nobody leads until it expires. A free lease
-    /// that is reserved for a better standby looks the same.
+    /// A lease that the store may have lost, and that is parked for this long.
+    pub(crate) fn lost(parked_for: Duration) -> Self {
+        Self { holder: LOST.into(), token: None, remaining: Some(parked_for), strict: None }
+    }
+
+    pub(crate) fn is_lost(&self) -> bool {
+        self.holder.as_str() == LOST
+    }
+
+    /// Whether nobody can win the lease until it expires, although no holder is known: it may have been lost, or it is
+    /// reserved for a better standby.
     pub(crate) fn is_parked(&self) -> bool {
         self.holder.as_str().starts_with(PARKED_PREFIX)
     }

@@ -50,7 +50,7 @@ impl Demotion {
 pub enum Reason {
     /// No renewal was answered before the deadline.
     Expired,
-    /// The store said that this term no longer holds the lease.
+    /// The store said that this term no longer holds the lease, and the leader could not put it back.
     Lost,
     /// A renewal failed, and the policy is [`RenewErrorPolicy::Demote`](crate::election::RenewErrorPolicy::Demote).
     RenewError,

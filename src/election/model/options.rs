@@ -7,7 +7,7 @@ use super::error::Error;
 use crate::base::Instant;
 use crate::lua::constants::LONGEST_LEASE_MS;
 
-/// What the leader does when a renewal fails. If the store answers that the lease is lost, the leader always steps down.
+/// What the leader does when a renewal fails. If its lease has expired or has another holder, it always steps down.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RenewErrorPolicy {
@@ -19,14 +19,14 @@ pub enum RenewErrorPolicy {
     Retry,
 }
 
-/// Strict mode: prevents two leaders when Redis loses a lease in a failover, in a restart or by a deleted key.
+/// Strict mode: prevents two leaders also when Redis loses a lease [without a trace](crate::guide::guarantees#a-loss-leaves-no-trace),
+/// or an old primary still accepts writes.
 ///
 /// It relies on your [number of replicas](crate::guide::strict#adding-and-removing-replicas), and has
 /// [a few exceptions](crate::guide::strict#what-strict-mode-does-not-cover), such as clock jumps.
 ///
-/// Redis acknowledges a write before its replicas have it, and without persistence it forgets all writes in a restart. If
-/// a lease is lost that way, another instance can win it while the first still leads. Strict mode prevents this by two
-/// rules:
+/// Redis acknowledges a write before its replicas have it, and without persistence it forgets all writes in a restart. Strict
+/// mode keeps every other instance from winning a lease that is lost that way, by two rules:
 ///
 /// - **Quorum.** An attempt or a renewal succeeds only if half of the replicas, rounded up, acknowledge it (`WAIT`) within
 ///   an eighth of ttl, and within 1 s.

@@ -30,6 +30,9 @@ pub(crate) enum Action {
     },
     /// Set the lease's expiry to ttl again, if this id holds the lease with this token.
     Renew { token: u64 },
+    /// Put back the lease of the term with this token, if the store has lost it and no later term has begun. `attempt` and
+    /// `rank` are recorded as for a win.
+    Restore { token: u64, attempt: u64, rank: Rank },
     /// Delete the lease and notify the followers, if this id holds the lease with this token.
     Release { token: u64 },
     /// Read who holds the lease.
@@ -80,6 +83,8 @@ pub(crate) enum LeaseScript {
     Acquire { attempt: u64, floor: u64, wait: Duration, rank: Rank, after_outage: bool },
     /// See [`Action::Renew`]. Strict mode may add a data set for the script to record as known.
     Renew { token: u64, data_set: Option<DataSetId> },
+    /// See [`Action::Restore`].
+    Restore { token: u64, attempt: u64, rank: Rank },
     /// See [`Action::Release`]. The group's history records the `reason` why the term ended.
     Release { token: u64, reason: &'static str },
     /// See [`Action::Look`].
@@ -102,6 +107,7 @@ impl From<Action> for LeaseScript {
                 Self::Acquire { attempt, floor, wait, rank, after_outage }
             }
             Action::Renew { token } => Self::Renew { token, data_set: None },
+            Action::Restore { token, attempt, rank } => Self::Restore { token, attempt, rank },
             Action::Release { token } => Self::Release { token, reason: UNUSED },
             Action::Look => Self::Look,
             Action::RaiseFloor { floor } => Self::RaiseFloor { floor },

@@ -1,12 +1,12 @@
 //! Fencing tokens: their limit, and how the next one is chosen.
 
-use crate::lua::constants::TOKEN_LIMIT;
+use crate::lua::constants::{self, TOKEN_LIMIT};
 
 /// The largest token, 2^53 - 2. Lua and many JSON readers are exact up to there.
 pub(crate) const LONGEST_TOKEN: u64 = TOKEN_LIMIT - 1;
 
 /// The largest token that a group agrees to skip to: the year 2255 in microseconds. It leaves tokens for 7 × 10^12 terms.
-pub(crate) const HIGHEST_FLOOR: u64 = 9_000_000_000_000_000;
+pub(crate) const HIGHEST_FLOOR: u64 = constants::HIGHEST_FLOOR;
 
 /// The token of a new term, or `None` if no token is left.
 ///

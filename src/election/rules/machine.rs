@@ -248,8 +248,8 @@ impl Phase {
 
         match self {
             Self::Following(following) => following.answered(&request, result, step),
-            // A leader sends only renewals.
-            Self::Leading(leading) => leading.renewal_answered(request.sent_at, result, step),
+            // A leader only renews and restores.
+            Self::Leading(leading) => leading.renewal_answered(&request, result, step),
             Self::Releasing(releasing) => releasing.answered(&request, result, step),
             Self::Stopped => Self::Stopped,
         }

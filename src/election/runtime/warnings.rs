@@ -27,6 +27,8 @@ pub(super) enum Topic {
     },
     TokenFarAhead,
     LeaderBelowFloor,
+    LeaseRestored,
+    LeaseParked,
     FailedJob(ErrorKind),
     /// Leader work waits for `on_promote`, or for its record.
     WorkHeldUp,

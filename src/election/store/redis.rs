@@ -160,6 +160,7 @@ impl RedisStore {
     /// | Parameter | Effect |
     /// |---|---|
     /// | `db=N` | selects the database, like `/N` |
+    /// | `ephemeral=true` | for tests: after a flush, a standby may lead at once, even [while the old leader still does](crate::guide::guarantees#redis-loses-the-lease) |
     /// | `sentinel_username`, `sentinel_password` | a separate login for Sentinels |
     /// | `ssl_cert_reqs=none`, or `#insecure` at the end | turns certificate verification off |
     /// | `ssl_cert_reqs=required` or `optional` | none: verification is the default |

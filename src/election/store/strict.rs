@@ -57,6 +57,7 @@ impl StrictRule {
             LeaseScript::Acquire { .. } | LeaseScript::Renew { .. } => Self::NeedsQuorum,
             LeaseScript::Look | LeaseScript::Job(JobScript::CountStandbys) => Self::OnlyReads,
             LeaseScript::Release { .. }
+            | LeaseScript::Restore { .. }
             | LeaseScript::Resign { .. }
             | LeaseScript::RaiseFloor { .. }
             | LeaseScript::Job(_)

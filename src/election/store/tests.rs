@@ -313,6 +313,10 @@ fn tokens_grow_up_to_the_largest_one(store: &TestStore<'_>) {
     let first = a.win();
     // An instance has seen a token that is far ahead of the time, because of a server with a wrong clock.
     let floor = first + 1_000_000_000_000;
+    assert!(expect_held(a.acquire_above(floor)).is_lost(), "that term may still lead");
+    let mut a = store.instance(&self::group(), "a");
+    a.win();
+    expect_answer(a.act(Action::RaiseFloor { floor }), Answer::Recorded);
     match a.acquire_above(floor) {
         Ok(Answer::Won { token, ahead }) => {
             assert_eq!(token, floor + 1);
@@ -357,8 +361,8 @@ fn without_a_lease_the_answer_is_vacant(store: &TestStore<'_>) {
 fn a_batch_can_have_operations_on_several_groups(store: &TestStore<'_>) {
     let (mut a, mut b) = (store.instance(&group(), "a"), store.instance(&group(), "b"));
     let mine = a.win();
-    // Two groups may get the same token in the same microsecond. The floor prevents that here.
-    let Ok(Answer::Won { token: other, .. }) = b.acquire_above(mine) else { panic!("nobody holds it") };
+    // Two groups may get the same token in the same microsecond.
+    let other = std::iter::repeat_with(|| b.win()).find(|token| *token != mine).expect("tokens grow");
     b.session = (store.open)();
     a.attempt += 1;
     let batch = [
@@ -816,7 +820,7 @@ fn a_replica_never_answers_that_a_lease_is_lost() {
     }
     server.command(&["REPLICAOF", "NO", "ONE"]);
     a.attempt = 2;
-    a.win();
+    assert!(expect_held(a.acquire_above(0)).is_lost(), "another server may have granted a lease meanwhile");
 }
 
 #[test]

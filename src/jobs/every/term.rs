@@ -71,7 +71,7 @@ impl<'a> EveryTerm<'a> {
         );
     }
 
-    /// Fails if the term ends first.
+    /// Fails if the term ends first. Returns early if the record may have been lost, so that it is written again.
     fn wait_for(&self, next_run: UpcomingRun) -> Result<(), Error> {
         self.leadership.with_heartbeat(|heartbeat| heartbeat.set_between_runs(true));
         if let Some(clock) = self.job.manual_clock() {
@@ -81,9 +81,12 @@ impl<'a> EveryTerm<'a> {
         } else {
             // The warning for a daily job should not have to wait for tomorrow.
             let end = Instant::now() + next_run.pause;
-            self.leadership.sleep(next_run.pause.min(GroupAddress::RECHECK_AFTER))?;
-            self.job.address.warn_if_shared();
-            self.leadership.sleep(end.time_left())?;
+            let recheck_at = end.min(Instant::now() + GroupAddress::RECHECK_AFTER);
+            self.leadership.sleep_unless_restored(recheck_at)?;
+            if recheck_at.time_left().is_zero() {
+                self.job.address.warn_if_shared();
+                self.leadership.sleep_unless_restored(end)?;
+            }
         }
         self.leadership.with_heartbeat(|heartbeat| heartbeat.set_between_runs(false));
         Ok(())

@@ -114,7 +114,8 @@ impl Planner {
         effects: &mut Effects,
     ) -> NextStep {
         let progress = self.restore_progress(record, effects);
-        if !self.term.is_declared {
+        // A term can outlast a loss of the record.
+        if !self.term.is_declared || !record.job.is_obeyed_by(record.lease.leader.as_ref()) {
             self.term.is_declared = true;
             effects.writes.push(Write::Declare);
         }

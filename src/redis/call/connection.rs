@@ -128,6 +128,11 @@ impl Connection {
         self.connector.shared.lookups.clone()
     }
 
+    /// Whether the URL says that the server's data is disposable.
+    pub(crate) fn is_ephemeral(&self) -> bool {
+        self.connector.endpoint.server.is_ephemeral
+    }
+
     /// Connects now instead of at the first call. On a cluster this does nothing, since the node depends on the call.
     #[cfg(feature = "runner")]
     pub(crate) fn open(&mut self, deadline: &Deadline) -> Result<(), CallError> {

@@ -119,6 +119,8 @@ pub(in crate::redis) struct Server {
     pub(in crate::redis) tls: bool,
     /// Whether the user opted out of certificate verification.
     pub(in crate::redis) insecure: bool,
+    /// Whether the user has said that its data is disposable, as in a test.
+    pub(in crate::redis) is_ephemeral: bool,
 }
 
 impl Server {
@@ -162,6 +164,6 @@ impl Server {
             .ok_or("has a database number that is negative or too large")?;
         let tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
         let insecure = matches!(info.addr(), ConnectionAddr::TcpTls { insecure: true, .. });
-        Ok(Self { address, credentials, database, tls, insecure })
+        Ok(Self { address, credentials, database, tls, insecure, is_ephemeral: false })
     }
 }

@@ -4,7 +4,7 @@ mod options;
 #[cfg(test)]
 mod tests;
 
-use options::UrlOptions;
+use options::{UrlOptions, parse_ephemeral};
 use redis::IntoConnectionInfo;
 
 use super::server::{Address, NO_UNIX_SOCKETS, Server};
@@ -196,13 +196,22 @@ impl<'a> Parts<'a> {
         if database != server.database && !self.path.trim_matches('/').is_empty() {
             return Err("names two different databases");
         }
-        Ok(Server { database, tls: self.tls, insecure: self.options.insecure, ..server })
+        Ok(Server {
+            database,
+            tls: self.tls,
+            insecure: self.options.insecure,
+            is_ephemeral: self.options.is_ephemeral,
+            ..server
+        })
     }
 }
 
 /// Reads what follows the scheme in the URL of a Unix socket.
 fn socket(rest: &str) -> Result<Server, &'static str> {
-    let is_known = |pair: &str| matches!(pair.split('=').next(), Some("db" | "user" | "pass" | "protocol"));
+    let is_known = |pair: &str| {
+        matches!(pair.split('=').next(), Some("db" | "ephemeral" | "user" | "pass" | "protocol"))
+    };
+    let mut parameters = rest.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));
     if !os::HAS_UNIX_SOCKETS {
         Err(NO_UNIX_SOCKETS)
     } else if rest.contains('#') {
@@ -211,10 +220,12 @@ fn socket(rest: &str) -> Result<Server, &'static str> {
         Err("names no socket path")
     } else if !rest.starts_with('/') {
         Err("names a host where a socket's path should begin: write three slashes after unix:")
-    } else if rest.split_once('?').is_some_and(|(_, query)| !query.split('&').all(is_known)) {
-        Err("has an unknown parameter; supported are db, user, pass and protocol")
+    } else if !parameters.clone().all(is_known) {
+        Err("has an unknown parameter; supported are db, ephemeral, user, pass and protocol")
     } else {
-        read_with_crate(&format!("unix://{rest}"))
+        let is_ephemeral =
+            parameters.find_map(|pair| pair.strip_prefix("ephemeral=")).map_or(Ok(false), parse_ephemeral)?;
+        Ok(Server { is_ephemeral, ..read_with_crate(&format!("unix://{rest}"))? })
     }
 }
 

@@ -26,6 +26,13 @@ pub(super) struct PublishedCapacity {
     last: Option<Option<u32>>,
 }
 
+impl PublishedCapacity {
+    /// Has the next decision published even if it is the same, because Redis may have lost it.
+    pub(super) fn forget(&mut self) {
+        self.last = None;
+    }
+}
+
 /// Asks the policy for the capacity, and publishes it if it has changed. A leader without a policy withdraws an earlier
 /// leader's decision, once. Returns when to run again.
 pub(super) fn decide(

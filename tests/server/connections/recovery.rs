@@ -118,7 +118,9 @@ fn an_instance_whose_server_is_down_at_its_start_says_so_and_leads_once_the_serv
 #[test]
 fn a_server_that_forgets_its_scripts_all_the_time_costs_nothing() {
     let mut server = Server::start();
-    let elector = long_lease(&server.url(), &unique_group("flush")).start().expect("good options");
+    let elector = long_lease(&format!("{}?ephemeral=true", server.url()), &unique_group("flush"))
+        .start()
+        .expect("good options");
     let mut admin = server.admin();
     let flush = || assert_eq!(server.command(&["SCRIPT", "FLUSH"]).text(), "OK");
     // In the second round the server has run each script before.
@@ -157,15 +159,14 @@ fn a_leader_whose_server_is_demoted_follows_the_name_to_the_new_one() {
         // the lease.
         name.move_to(&new);
         assert_eq!(old.command(&["REPLICAOF", "127.0.0.1", "1"]).text(), "OK");
-        let second = eventually(CAP, || {
-            let leading = electors.iter().find_map(Elector::leadership);
-            leading.filter(|leadership| leadership.token() > first.token()).ok_or("nobody leads there")
+        // The first term goes on there, unless its renewal has reached the old server.
+        eventually(CAP, || {
+            let holder = holder(&mut new.admin(), electors[0].key());
+            let leader = electors.iter().find(|it| it.is_leader() && holder.as_deref() == Some(it.id()));
+            leader.map(drop).ok_or("nobody leads there")
         });
-        // The new server does not know the first term, which ends at its deadline.
-        eventually(CAP, || if first.is_valid() { Err(first.remaining()) } else { Ok(()) });
-        assert!(second.is_valid());
-        let holder = holder(&mut new.admin(), electors[0].key());
-        assert!(electors.iter().any(|elector| holder.as_deref() == Some(elector.id())), "{holder:?}");
+        let second = electors.iter().find_map(Elector::leadership).expect("it leads");
+        assert!(second.token() == first.token() || !first.is_valid());
         for elector in &electors {
             for error in elector.on_error().try_iter() {
                 assert_eq!(error.kind(), ErrorKind::WrongNode, "{error}");

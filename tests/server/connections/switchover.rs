@@ -7,14 +7,13 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
 use harness::cluster::join;
 use harness::electors::{
-    LONG, MS, SAFE_TTL, demotion, expect_listeners, key_of, leads, long_lease, next, renews_when_due,
-    side_by_side,
+    LONG, MS, SAFE_TTL, expect_listeners, key_of, leads, long_lease, renews_when_due, side_by_side,
 };
 use harness::leaks::{counts, expect_counts};
 use harness::replicas::{ARGS, acknowledge, wait_for_replicas};
 use harness::warnings::warnings;
 use harness::{CAP, Cluster, Gate, Reply, Server, eventually, in_own_process, wait_until};
-use taskrunner::election::{Elector, Fence, Reason, RedisStore, Shards};
+use taskrunner::election::{Elector, Fence, Leadership, RedisStore, Shards};
 use taskrunner::runner::{Client, Task, TaskRunner};
 
 use crate::election::fencing::writes::{connect, names_failover};
@@ -113,6 +112,13 @@ fn fail_over(primary: &Server, replica: &Server) {
         }
         role(primary) == "slave"
     });
+}
+
+/// Waits until the leader has put its lease on this server.
+#[track_caller]
+fn expect_restore(server: &Server, leader: &Elector, term: &Leadership) {
+    wait_until(|| server.command(&["EXISTS", leader.key()]).int() == 1);
+    assert!(term.is_valid());
 }
 
 fn our_connections(server: &Server) -> usize {
@@ -300,12 +306,12 @@ fn connections_follow_a_host_name_although_the_old_server_still_accepts_writes()
     let elector = Elector::builder(store_by_name(&addresses), "job").start().expect("good options");
     let client =
         Client::builder(store_by_name(&addresses), "tasks").task("note").connect().expect("good options");
-    let (events, token) = (elector.events(), leads(&elector).token());
+    let term = leads(&elector);
     expect_listeners(&mut old.admin(), elector.key(), 1);
     client.dispatch("note", &0).expect("it is dispatched");
 
     *addresses.lock().expect("no panic") = vec![new.address()];
-    assert_eq!(next(&events, "demoted", demotion), (token, Reason::Lost));
+    expect_restore(&new, &elector, &term);
     expect_listeners(&mut new.admin(), elector.key(), 1);
     eventually(CAP, || {
         client.dispatch("note", &1).expect("it is dispatched");
@@ -319,10 +325,9 @@ fn a_leader_notices_an_empty_restart_right_after_its_win_before_the_next_renewal
     let mut server = Server::start();
     // Half of this ttl is longer than the test waits.
     let elector = long_lease(&server.url(), "job").ttl(CAP * 7 / 3).start().expect("good options");
-    let (events, token) = (elector.events(), leads(&elector).token());
+    let term = leads(&elector);
     server.restart();
-    assert_eq!(next(&events, "demoted", demotion), (token, Reason::Lost));
-    assert!(leads(&elector).token() > token, "tokens grow also over a loss of all data");
+    expect_restore(&server, &elector, &term);
 }
 
 #[test]
@@ -333,13 +338,13 @@ fn on_a_cluster_a_leader_verifies_its_lease_when_the_node_that_has_it_drops_its_
     let owner = usize::from(nodes[0].command(&["CLUSTER", "KEYSLOT", &key]).int() >= 8192);
     let url = format!("redis-cluster://{}", nodes[1 - owner].address());
     let elector = long_lease(&url, "job").start().expect("good options");
-    let (events, token) = (elector.events(), leads(&elector).token());
+    let term = leads(&elector);
     let mut admin = nodes[owner].admin();
     expect_listeners(&mut admin, &key, 1);
     // An empty restart, too quick for a failover.
     admin.command(&["FLUSHALL"]);
     admin.command(&["CLIENT", "KILL", "TYPE", "pubsub"]);
-    assert_eq!(next(&events, "demoted", demotion), (token, Reason::Lost));
+    expect_restore(&nodes[owner], &elector, &term);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::{process, thread};
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use harness::electors::{
-    MS, SAFE_TTL, builder, expiring, leads, long_lease, next, side_by_side, store_at, wait_for_errors,
+    MS, SAFE_TTL, builder, expire, expiring, leads, long_lease, next, side_by_side, store_at, wait_for_errors,
 };
 use harness::leaks::{GROWTH_BOUND_KB, expect_growth_below};
 use harness::procfs::memory_kb;
@@ -92,7 +92,7 @@ fn promotions_and_demotions_alternate_strictly_through_many_lost_leases() {
                     assert_eq!(leading, None, "promoted to {token} while promoted");
                     assert!(token > last, "token {token} after {last}");
                     (leading, last) = (Some(token), token);
-                    admin.command(&["DEL", elector.key()]);
+                    expire(&mut admin, elector.key());
                 }
                 Event::Demoted(demotion) => {
                     assert_eq!(
@@ -207,11 +207,11 @@ fn every_way_out_of_a_term_is_told_once_and_says_why() {
             scene.keep();
         }),
         (
-            "deleted",
+            "expired early",
             Reason::Lost,
             |builder| builder.wait(CAP),
             |scene| {
-                scene.command(&["DEL", scene.elector.key()]);
+                expire(&mut scene.server.admin(), scene.elector.key());
                 scene.keep();
             },
         ),
@@ -281,7 +281,7 @@ fn every_way_out_of_a_term_is_told_once_and_says_why() {
                 });
                 let channel = elector.on_demote();
                 exit(Scene { elector, server: &server, proxy: &proxy });
-                // All channels have ended with the elector. If its lease was deleted, it may have led again
+                // All channels have ended with the elector. If its lease expired early, it may have led again
                 // meanwhile.
                 let (mut promoted, mut by_events) = (vec![token], Vec::new());
                 for event in events.iter() {
@@ -387,7 +387,7 @@ fn a_clean_up_after_redis_has_lost_the_lease_is_told_of_persistence_and_not_of_a
         .start()
         .expect("good options");
     promotions.recv_timeout(CAP).expect("it leads");
-    server.command(&["FLUSHALL"]);
+    expire(&mut server.admin(), elector.key());
 
     let errors = elector.on_error();
     let report = eventually(CAP, || errors.try_iter().find(|it| it.kind() == ErrorKind::Overrun).ok_or(()))

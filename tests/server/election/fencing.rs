@@ -4,27 +4,27 @@ mod recovery;
 pub(crate) mod writes;
 
 use harness::electors::{
-    LONG, Name, builder, demotion, expect_listeners, follows, holder, leads, long_lease, next,
-    prompt_renewal, term_of,
+    LONG, Name, builder, demotion, expect_listeners, expire, follows, holder, leads, long_lease, next,
+    prompt_renewal, renews_now, term_of,
 };
-use harness::go::GO_RELEASE;
 use harness::replicas::ARGS;
 use harness::{CAP, Reply, Server, eventually, unique_group};
 use taskrunner::election::{Event, Reason};
 
 #[test]
-fn a_lease_that_an_operator_deletes_is_lost_and_won_anew_with_a_larger_token() {
+fn a_lease_that_has_ended_early_is_lost_and_won_anew_with_a_larger_token() {
     let server = Server::start();
     let group = unique_group("operator");
     let elector = long_lease(&server.url(), &group).start().expect("good options");
     let events = elector.events();
     let before = elector.wait_for_leadership(CAP).expect("leads");
     let mut admin = server.admin();
-    for (what, script) in
-        [("deleted", GO_RELEASE), ("given to another", "redis.call('SET', KEYS[1], 'other', 'PX', 50)")]
-    {
+    for what in ["expired", "given to another"] {
         let leadership = elector.wait_for_leadership(CAP).expect("leads");
-        admin.command(&["EVAL", script, "1", elector.key(), elector.id()]);
+        expire(&mut admin, elector.key());
+        if what == "given to another" {
+            admin.command(&["SET", elector.key(), "other", "PX", "50"]);
+        }
         prompt_renewal(&mut admin, elector.key(), 1);
         let demotion = next(&events, "demoted", |event| match event {
             Event::Demoted(demotion) => Some(demotion.clone()),
@@ -90,7 +90,7 @@ fn tokens_grow_whatever_part_of_the_data_is_lost() {
     for loss in ["FLUSHALL", "both", "term", "nothing"] {
         // This instance has seen no token of an earlier term.
         let elector = long_lease(&server.url(), &group).start().expect("good options");
-        let (events, token) = (elector.events(), leads(&elector).token());
+        let token = leads(&elector).token();
         assert!(token > last, "{token} after {last}, and before {loss} is lost");
         let (lease, term) = (elector.key().to_owned(), term_of(elector.key()));
         match loss {
@@ -101,9 +101,12 @@ fn tokens_grow_whatever_part_of_the_data_is_lost() {
             _ => {}
         }
         if loss != "nothing" {
-            prompt_renewal(&mut admin, &lease, 1);
-            let lost = next(&events, "demoted", demotion);
-            assert_eq!(lost, (token, Reason::Lost), "{loss}");
+            renews_now(&mut admin, &elector);
+            assert_eq!(leads(&elector).token(), token, "{loss}");
+            elector.set_candidate(false).expect("released");
+            // This saves the wait after the loss.
+            expire(&mut admin, &lease);
+            elector.set_candidate(true).expect("it runs");
             let again = leads(&elector).token();
             assert!(again > token, "{again} after {token}, though {loss} was lost");
             last = again;

@@ -149,14 +149,14 @@ fn the_record_keeps_fifty_terms_and_runs_and_the_last_success() {
 }
 
 #[test]
-fn renewals_write_no_record() {
+fn a_renewal_writes_the_record_once() {
     let server = Server::start();
     let elector = long_lease(&server.url(), "job").start().expect("good options");
     let calls = || ["hset", "time"].map(|command| server.admin().calls(command));
     leads(&elector);
     let before = calls();
     renews_now(&mut server.admin(), &elector);
-    assert_eq!(calls(), before);
+    assert_eq!(calls(), before.map(|count| count + 1));
 }
 
 #[test]

@@ -9,6 +9,7 @@ pub(crate) mod fencing;
 mod following;
 mod history;
 mod lease_prefix;
+mod lost_lease;
 mod one_leader;
 mod shards;
 mod slow_notification;

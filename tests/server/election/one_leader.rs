@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
 use harness::candidates::wait_until_following;
 use harness::electors::{
-    LONG, MS, attempts, builder, expire_soon, expiring, follows, hold_winning_attempt, key_of, leads,
+    LONG, MS, attempts, builder, expire, expire_soon, expiring, follows, hold_winning_attempt, key_of, leads,
     lease_end_us, long_lease, next, prompt_renewal, renews_now, side_by_side, store_at, strict_builder,
     term_field, term_of,
 };
@@ -291,11 +291,7 @@ fn a_lease_that_the_servers_clock_ended_early_is_lost_at_the_next_renewal_and_no
     let old = start();
     let before = old.wait_for_leadership(CAP).expect("leads");
 
-    admin.command(&["PEXPIRE", old.key(), "1"]);
-    eventually(CAP, || match admin.command(&["EXISTS", old.key()]) {
-        Reply::Int(0) => Ok(()),
-        reply => Err(reply),
-    });
+    expire(&mut admin, old.key());
     let new = start();
     let after = new.wait_for_leadership(CAP).expect("the lease has ended");
     assert!(after.token() > before.token());

@@ -4,14 +4,14 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use harness::electors::{leads, term_of};
+use harness::electors::{expire, leads, term_of};
 use harness::{CAP, Server, wait_until};
 use taskrunner::election::{Elector, ErrorKind, RenewErrorPolicy};
 
 #[test]
 #[ignore = "slow"]
-fn after_a_restart_of_redis_a_lone_instance_resumes_its_job_when_on_demote_returns() {
-    let mut server = Server::start();
+fn after_a_lost_lease_a_lone_instance_resumes_its_job_when_on_demote_returns() {
+    let server = Server::start();
     let (unblock, blocked) = unbounded::<()>();
     let (started, works) = unbounded();
     let (failed, errors) = unbounded();
@@ -27,7 +27,7 @@ fn after_a_restart_of_redis_a_lone_instance_resumes_its_job_when_on_demote_retur
     let first = leads(&elector);
     assert_eq!(works.recv_timeout(CAP), Ok(first.token()));
 
-    server.restart();
+    expire(&mut server.admin(), elector.key());
     wait_until(|| !first.is_valid());
     let waiting = leads(&elector);
     // A standby that died long ago does not count.

@@ -7,7 +7,7 @@ use std::{process, thread};
 
 use harness::candidates::{end, id_and_key, next_leader, promotions};
 use harness::electors::{
-    MS, builder, expect_listeners, expiring, follows, hold_winning_attempt, holder, key_of, leads,
+    MS, builder, expect_listeners, expire, expiring, follows, hold_winning_attempt, holder, key_of, leads,
     long_lease, next, prompt_renewal, side_by_side, store_at,
 };
 use harness::history::assert_one_leader_at_a_time;
@@ -146,10 +146,10 @@ fn lost_leases_leave_no_thread_no_descriptor_and_no_memory() {
                         let mut lost = 0;
                         while lost < times {
                             leads(elector);
-                            match number % 2 {
-                                0 => admin.command(&["DEL", elector.key()]),
-                                _ => admin.command(&["SET", elector.key(), "foreign", "PX", "20"]),
-                            };
+                            expire(&mut admin, elector.key());
+                            if number % 2 == 1 {
+                                admin.command(&["SET", elector.key(), "foreign", "PX", "20"]);
+                            }
                             lost += next(&events, "demoted", |event| match event {
                                 // A busy machine may be late with a renewal now and then.
                                 Event::Demoted(demotion) => {
@@ -259,7 +259,7 @@ fn of_a_group_one_small_key_stays_however_its_electors_end() {
             let terms: i64 = admin.command(&["HGET", key, "terms"]).text().parse().expect("a number");
             // A stall can end several terms in a row, which one more field counts.
             let unstable = admin.command(&["HEXISTS", key, "unstable"]).int();
-            assert_eq!(admin.command(&["HLEN", key]).int(), 8 + terms.min(50) + unstable, "{key}");
+            assert_eq!(admin.command(&["HLEN", key]).int(), 10 + terms.min(50) + unstable, "{key}");
         }
         sizes.push(keys.list().len());
     }

@@ -167,16 +167,14 @@ fn the_server_and_the_consumer_still_have_a_leader_after_ten_restarts_of_redis()
     let address = free_address();
     let (handle, handled) = unbounded();
     let servers = [(); 2].map(|()| start_server(instance("echo"), address));
-    // They share no mutex, since an empty restart lets terms overlap.
     let consumers =
         [(); 2].map(|()| start_consumer(instance("orders"), url.clone(), handle.clone(), Arc::default()));
 
-    let mut client = served(address);
     for restart in 0..10 {
         wait_until_blocked(&server);
         server.restart();
-        assert_eq!(client.read(&mut [0]).expect("the term ends with its lease"), 0);
-        client = served(address);
+        wait_until(|| server.command(&["EXISTS", servers[0].key()]).int() == 1);
+        served(address);
         server.command(&["RPUSH", "orders", &restart.to_string()]);
         assert_eq!(handled.recv_timeout(CAP), Ok(restart.to_string()));
     }

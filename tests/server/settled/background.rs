@@ -1,6 +1,6 @@
 //! A crontab's line ends in `&`. One program relies on its shell's trap, and the other on an alert if that command fails.
 
-use harness::electors::side_by_side;
+use harness::electors::{expire, side_by_side};
 use harness::{CAP, eventually, wait_until};
 use rustix::process::Signal;
 use taskrunner::election::RunOutcome::{Failed, Succeeded};
@@ -53,7 +53,7 @@ fn the_lock_is_free_however_the_helper_is_stopped() {
         match ending {
             "stop" => machine.signal(Signal::TERM),
             "abort" => _ = job.control("abort"),
-            "lost lease" => _ = job.fleet.server.command(&["DEL", &job.status().lease.key]),
+            "lost lease" => expire(&mut job.fleet.server.admin(), &job.status().lease.key),
             "crash" => machine.signal(Signal::KILL),
             _ => {}
         }

@@ -1,7 +1,7 @@
 //! A line has an `EXIT` trap and a background process, which is stopped first. One program's trap relies on that order, as
 //! `background_stops` shows. The other's expects a live process or more time, so the log says that it failed or was killed.
 
-use harness::electors::side_by_side;
+use harness::electors::{expire, side_by_side};
 use rustix::process::Signal;
 use taskrunner::election::RunOutcome::Succeeded;
 
@@ -73,7 +73,7 @@ fn a_trap_that_is_killed_is_logged_however_the_run_is_stopped() {
             let (job, machine) = left_running(shell, "trap 'sleep 600' EXIT; sh job.sh &", HELPER, "1s");
             match ending {
                 "stop" => machine.signal(Signal::TERM),
-                "lost lease" => _ = job.fleet.server.command(&["DEL", &job.status().lease.key]),
+                "lost lease" => expire(&mut job.fleet.server.admin(), &job.status().lease.key),
                 request => _ = job.control(request),
             }
             machine.prints("EXIT trap was killed");

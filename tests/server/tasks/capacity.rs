@@ -114,6 +114,16 @@ fn the_leader_counts_itself_when_redis_has_lost_its_record() {
     }
 }
 
+#[test]
+fn a_leader_that_keeps_its_term_through_a_flush_publishes_its_decision_again() {
+    let fixture = QueueFixture::new("flushed");
+    let leader = with_workers(&fixture, 10).capacity(|_| 1).start().expect("it starts");
+    have_workers(&[&leader], &[1]);
+    fixture.server.command(&["FLUSHALL"]);
+    wait_until(|| fixture.server.command(&["EXISTS", &key_of(&fixture.group)]).int() == 1);
+    have_workers(&[&with_workers(&fixture, 10).start().expect("it starts")], &[1]);
+}
+
 /// A runner with two workers, and what its policy is called with.
 fn noting_loads(fixture: &QueueFixture) -> (TaskRunner, Receiver<Load>) {
     let (sender, loads) = unbounded();

@@ -113,7 +113,11 @@ impl<C: Chance> World<'_, C> {
             FaultKind::DeleteLease => {
                 self.serve(primary, Cause::Outside, |server, _| server.keys.lease = None);
             }
-            FaultKind::DeleteTerm => self.lose(primary, |keys| keys.term = None),
+            FaultKind::DeleteTerm => {
+                self.lose(primary, |keys| {
+                    *keys = GroupKeys { lease: keys.lease.take(), ..GroupKeys::default() }
+                });
+            }
             FaultKind::Overwrite => {
                 self.serve(primary, Cause::Outside, |server, now| server.overwrite(now, lasts));
             }

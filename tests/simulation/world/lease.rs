@@ -22,8 +22,10 @@ impl<C: Chance> World<'_, C> {
         if before != after {
             self.lease_ended(before, cause, &after);
             // If old data comes back, its term is not a new win.
-            if cause != Cause::Outside || self.plan.conditions != Conditions::Failover {
-                self.lease_won(&after);
+            match after {
+                Some((_, Some(token))) if cause == Cause::Restored => self.checker.restored(token),
+                _ if cause == Cause::Outside && self.plan.conditions.has_old_data() => {}
+                _ => self.lease_won(&after),
             }
         }
         match ends {
@@ -72,7 +74,7 @@ impl<C: Chance> World<'_, C> {
             self.checker.unstable_terms = if is_unstable { self.checker.unstable_terms + 1 } else { 0 };
         }
         // In failovers there can be several leases, so only the leaders are checked.
-        let Some(token) = token.filter(|_| self.plan.conditions != Conditions::Failover) else { return };
+        let Some(token) = token.filter(|_| !self.plan.conditions.has_old_data()) else { return };
         let Some(it) = self.instances.iter().find(|it| it.id == holder) else { return };
         let outlives = match it.proof {
             Some(proof) if proof.token == token && it.is_leader(now) => it.real(proof.until) - now,

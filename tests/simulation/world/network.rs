@@ -104,11 +104,19 @@ impl<C: Chance> World<'_, C> {
                 ..
             })
             | Ask::Go(GoAsk::Release) => Cause::Released,
+            Ask::Ours(LeaseOperation { script: LeaseScript::Restore { .. }, .. }) => Cause::Restored,
             _ => Cause::Renewed,
         };
         let (mut result, bug) = (Ok(Answer::Vacant.into()), self.plan.bug);
         // First expire the lease, so that its end does not count as an effect of this request.
         self.expire_lease(node);
+        let keys = &self.servers.nodes[node].server.keys;
+        let looks_new = keys.term.is_none()
+            && keys.floor.is_none()
+            && matches!(
+                packet.ask,
+                Ask::Ours(LeaseOperation { script: LeaseScript::Acquire { floor: 0, .. }, .. })
+            );
         self.serve(node, cause, |server, now| {
             let Packet { id, ttl, ask, .. } = &packet;
             result = match bug {
@@ -116,6 +124,9 @@ impl<C: Chance> World<'_, C> {
                 None => server.execute(now, id, *ttl, ask),
             };
         });
+        if looks_new && matches!(result, Ok(ScriptReply { answer: Answer::Won { .. }, .. })) {
+            self.checker.won_as_new_group();
+        }
         self.note(|| match &packet.ask {
             Ask::Ours(call) => format!("server {node}: {} {:?} -> {result:?}", packet.who, call.script),
             Ask::Go(ask) => format!("server {node}: Go {ask:?} -> {result:?}"),

@@ -125,13 +125,14 @@ impl<C: Chance> World<'_, C> {
         }
     }
 
-    /// An instance no longer leads once the store has said that it does not hold the lease.
+    /// An instance no longer leads once the store has said that it does not hold the lease, and cannot put it back.
     pub(super) fn check_no(&mut self, who: usize, input: &Input) {
         let Input::Answer { op, result: Ok(Answer::Held(_) | Answer::Vacant) } = input else { return };
         let it = &self.instances[who];
-        let asked = it
-            .asked
-            .is_some_and(|(request, _)| request.op == *op && matches!(request.action, Action::Renew { .. }));
+        // An instance that restores its lease has sent another request by now.
+        let asked = it.asked.is_some_and(|(request, _)| {
+            request.op == *op && matches!(request.action, Action::Renew { .. } | Action::Restore { .. })
+        });
         let leads = asked && it.is_leader(self.now);
         self.checker.holds(self.now, !leads, || format!("instance {who} leads on after a no"));
     }
@@ -228,6 +229,8 @@ impl<C: Chance> World<'_, C> {
                     it.names_itself = leader.is_some_and(|leader| leader.id == it.id.as_str());
                 }
                 Effect::Failed { .. }
+                | Effect::LeaseRestored
+                | Effect::LeaseParked { .. }
                 | Effect::LeaseWithoutExpiry { .. }
                 | Effect::StrictMismatch { .. }
                 | Effect::LeaderBelowFloor { .. }
@@ -254,7 +257,7 @@ impl<C: Chance> World<'_, C> {
         }
         match action {
             Action::Acquire { .. } => self.check_may_contend(who),
-            Action::Renew { .. } => it.duties.must_renew = false,
+            Action::Renew { .. } | Action::Restore { .. } => it.duties.must_renew = false,
             Action::Release { token } => self.check_release(who, token),
             _ => {}
         }

@@ -90,10 +90,9 @@ impl Candidates {
 
     /// The longest time without a leader once the servers are back. An attempt that was sent before takes up to the
     /// call limit, and the next one comes within `wait`. Then a lease that survived may have to expire, and so may
-    /// the hold.
+    /// a parked one.
     fn longest_takeover(&self) -> Duration {
-        let holds = u32::from(self.strict.is_some());
-        self.ttl / 2 + self.wait + self.ttl * (1 + holds)
+        self.ttl / 2 + self.wait + self.ttl * 2
     }
 
     /// Waits for the leader after `leader`, which must come within `bound` of `from_us`. Returns how long it took.

@@ -10,10 +10,8 @@ use harness::candidates::{
     CLOCKS_US, Promoted, end, id_and_key, lease_end_us, ms, next_leader, now_us, promotions, renewed_after,
     troubles, us, wait_until_following, wait_until_remaining, worst,
 };
-use harness::history::{assert_one_leader_at_a_time, overlaps, violations};
-use harness::{
-    Admin, CAP, Campaign, Line, Proxy, Reply, Server, Stalls, eventually, median, rounds, unique_group,
-};
+use harness::history::assert_one_leader_at_a_time;
+use harness::{Admin, CAP, Campaign, Proxy, Reply, Server, Stalls, eventually, median, rounds, unique_group};
 
 use super::handover::{cut_off_at_renewal, reconnect};
 
@@ -296,53 +294,6 @@ fn a_server_that_is_down_for_two_ttls_and_comes_back_empty_elects_one_leader_wit
     }
     trio.end(rounds + 1);
     report("a server down for 2 ttls and back empty", &taken_us);
-}
-
-#[test]
-fn a_server_that_restarts_empty_has_two_leaders_for_less_than_a_ttl_and_tokens_that_increase() {
-    let rounds = rounds(4, 1);
-    let mut overlap_us = Vec::new();
-    let mut taken_us = Vec::new();
-    for round in 0..rounds {
-        let mut server = Server::start();
-        let group = unique_group("restarted");
-        let mut trio = Trio::start(&server, &group, &[]);
-        trio.wait_between_renewals(&mut server.admin(), round);
-        trio.look_for_leader(&mut server.admin());
-        let old = trio.leader;
-        server.restart();
-        let back_us = now_us();
-        // The others believe that the lease still exists. A new candidate finds it gone, and wins at once.
-        trio.add(&server, &group, &[]);
-        let (taken, new) = trio.wait_for_recovery(&mut server.admin(), back_us);
-        taken_us.push(taken);
-        // The old leader learns of this at its next renewal. Without any answer, its deadline ends the term.
-        let of_it = |line: &Line| line.is("demoted") && line.token() == Some(old.token);
-        let demoted = trio.candidates[old.index].wait_for(of_it, CAP);
-        let reasons = ["lost", "renew_error", "expired"];
-        assert!(reasons.contains(&demoted.text("reason")), "{}", demoted.value);
-
-        let histories = end(&mut trio.candidates);
-        let two = overlaps(&histories);
-        // Two leaders at once are the only mistake that is allowed, and only the old one with the new one.
-        assert_eq!(violations(&histories).len(), two.len(), "{:#?}", violations(&histories));
-        for overlap in &two {
-            let (low, high) =
-                (overlap.tokens.0.min(overlap.tokens.1), overlap.tokens.0.max(overlap.tokens.1));
-            assert_eq!((low, high), (old.token, new), "{overlap}");
-        }
-        // The old leader's last renewal was answered before the server was killed, so its deadline counts from before
-        // that.
-        let most = two.iter().map(|it| it.to_us - it.from_us).max().unwrap_or_default();
-        assert!(most <= us(Trio::TTL - safety_margin(Trio::TTL)), "{two:?}");
-        overlap_us.push(most);
-    }
-    eprintln!(
-        "two leaders after a restart without data, ttl 1 s: median {:.1} ms, worst {:.1} ms of {rounds}",
-        ms(median(&overlap_us)),
-        ms(worst(&overlap_us)),
-    );
-    report("a server restarted empty", &taken_us);
 }
 
 fn report(fault: &str, taken_us: &[u64]) {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use harness::candidates::now_us;
 use harness::cluster::join;
-use harness::electors::{expect_listeners, follows, holder, key_of, leads, long_lease, settles};
+use harness::electors::{expect_listeners, expire, follows, holder, key_of, leads, long_lease, settles};
 use harness::procfs::expect_no_threads_of_ours;
 use harness::{Admin, CAP, Proxy, Server, Stalls, eventually, in_own_process, rounds, unique_group};
 use rand::rngs::StdRng;
@@ -111,7 +111,7 @@ impl Rounds {
             // The end took up to two call limits, each half of the ttl. After that the lease lasts for a ttl.
             stalls.expect_waits("the end of the lease", from_us..now_us(), 4, ttl / 2);
         }
-        self.admin.command(&["DEL", &self.key]);
+        expire(&mut self.admin, &self.key);
     }
 }
 

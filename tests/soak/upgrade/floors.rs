@@ -1,6 +1,6 @@
 //! The release exceeds a floor that this build has stored. `tests/server/formats/election.rs` has the other direction.
 
-use harness::electors::{key_of, term_of};
+use harness::electors::{expire, key_of, term_of};
 use harness::{CAP, Server, wait_until};
 use taskrunner::election::{Elector, WorkResult};
 
@@ -22,8 +22,7 @@ fn the_release_leads_above_a_fence_that_has_rejected_this_build() -> WorkResult 
     let highest = leadership.token() + AHEAD;
     assert!(leadership.check_token(highest).is_err());
     wait_until(|| server.command(&["HEXISTS", &term_of(&key_of(GROUP)), "floor"]).int() == 1);
-    // As if it had expired after a crash.
-    server.command(&["DEL", &key_of(GROUP)]);
+    expire(&mut server.admin(), &key_of(GROUP));
 
     let mut fleet = MixedGroup::new(&server.url());
     fleet.add(Build::Released);

@@ -29,8 +29,11 @@ impl Step<'_> {
         if lease.remaining.is_none() {
             self.emit(Effect::LeaseWithoutExpiry { operation, holder: lease.holder.clone() });
         }
+        if let Some(remaining) = lease.remaining.filter(|_| lease.is_lost()) {
+            self.emit(Effect::LeaseParked { remaining });
+        }
         // Nobody leads under these two kinds of lease:
-        // - A parked lease is withheld by strict mode, or reserved for a standby.
+        // - A parked lease is withheld after a possible loss, or reserved for a standby.
         // - A lease with this instance's id is left over from an ended term or an unanswered attempt.
         let is_own_leftover = lease.holder == *self.id;
         if lease.is_parked() || is_own_leftover {

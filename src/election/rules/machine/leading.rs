@@ -1,10 +1,13 @@
 //! A leader **renews** the lease every half ttl. Each renewal moves the deadline, and the term ends if that passes.
 //!
 //! If the store may have lost the lease, the leader *verifies* it with an early renewal, whose failure does not end the term.
+//! If a renewal finds the lease gone, the leader *restores* it. The store lets nobody else win it meanwhile.
 
+use std::mem;
 use std::time::Duration;
 
 use super::releasing::{Releasing, TermSummary};
+use super::requests::RequestInFlight;
 use super::{Effect, Input, Phase, Requests, Step};
 use crate::base::Instant;
 use crate::election::model::{Action, Answer, Leader, Operation, Reason, RenewErrorPolicy, Timing};
@@ -33,6 +36,8 @@ pub(super) struct Leading {
     verify_at: Instant,
     /// When the last early renewal was sent.
     verified_at: Option<Instant>,
+    /// A renewal has just found that the store lacks the lease or its record.
+    must_restore: bool,
 
     /// Whether leader work runs.
     has_work: bool,
@@ -56,6 +61,7 @@ impl Leading {
             error: None,
             verify_at: Instant::NEVER,
             verified_at: None,
+            must_restore: false,
             has_work: false,
             silent_at: heartbeat_deadline(step.now, step.timing),
         }
@@ -80,9 +86,11 @@ impl Leading {
         }
     }
 
-    /// Sends a renewal if one is due.
+    /// Sends a restore or a renewal, if one is due.
     pub(super) fn advance(mut self, step: &mut Step<'_>) -> Phase {
-        if step.requests.is_idle() && step.now >= self.renew_at.min(self.verify_at) {
+        if mem::take(&mut self.must_restore) {
+            self.restore(step);
+        } else if step.requests.is_idle() && step.now >= self.renew_at.min(self.verify_at) {
             self.renew(step);
         }
         Phase::Leading(self)
@@ -109,16 +117,29 @@ impl Leading {
         step.send(Action::Renew { token: self.token }, until);
     }
 
-    /// Extends the term if the store has renewed the lease, and ends it if the lease is lost. A successful renewal also
-    /// delivers an operator's request to resign.
+    /// Asks the store to put the lease back. If that fails, the term ends, because Go instances do not wait for a lost lease.
+    fn restore(&mut self, step: &mut Step<'_>) {
+        self.expires_at = step.now + step.timing.ttl;
+        let attempt = step.requests.next_attempt();
+        let action = Action::Restore { token: self.token, attempt, rank: step.ranking.rank(step.now) };
+        step.send(action, self.deadline.min(step.now + step.timing.call_limit));
+    }
+
+    /// Extends the term if the store has renewed or restored the lease, and ends it if the lease is lost for good. A
+    /// successful renewal also delivers an operator's request to resign.
     pub(super) fn renewal_answered(
         mut self,
-        sent_at: Instant,
+        request: &RequestInFlight,
         result: Result<Answer, CallError>,
         step: &mut Step<'_>,
     ) -> Phase {
+        let sent_at = request.sent_at;
+        let was_restore = matches!(request.action, Action::Restore { .. });
         match result {
             Ok(Answer::Renewed { left, resign }) => {
+                if was_restore {
+                    step.emit(Effect::LeaseRestored);
+                }
                 self.renewed_at = sent_at;
                 self.deadline = step.timing.deadline(sent_at);
                 self.renew_at = next_renewal(sent_at, step);
@@ -126,12 +147,22 @@ impl Leading {
                 step.emit(Effect::Renewed { sent_at, deadline: self.deadline, left });
                 if resign { self.end(Reason::Resigned, step) } else { Phase::Leading(self) }
             }
-            // The lease is gone, or belongs to another term.
+            // The store lacks the lease or its record. Strict mode parks such a lease instead.
+            Ok(answer) if !was_restore && step.timing.strict.is_none() && answer.lacks_term_of(step.id) => {
+                self.must_restore = true;
+                Phase::Leading(self)
+            }
+            // The lease has expired, or belongs to another term.
             Ok(answer) => {
                 let no_pause = Duration::ZERO;
                 let mut releasing = self.demote(Reason::Lost, no_pause, step);
                 releasing.lease_was_lost(sent_at, answer, step);
                 Phase::Releasing(releasing)
+            }
+            Err(error) if was_restore => {
+                let phase = self.end(Reason::Lost, step);
+                step.report(Operation::Renew, error);
+                phase
             }
             Err(error) => self.renewal_failed(sent_at, error, step),
         }

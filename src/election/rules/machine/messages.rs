@@ -64,6 +64,10 @@ pub(crate) enum Effect {
     LeaderChanged(Option<Leader>),
     /// An operation failed.
     Failed { operation: Operation, error: CallError },
+    /// The store had lost the lease, and this leader has put it back.
+    LeaseRestored,
+    /// The store may have lost a lease that is still valid, so nobody can win for this long.
+    LeaseParked { remaining: Duration },
     /// The lease has no expiry, so it never ends. No instance of ours writes such a lease.
     LeaseWithoutExpiry { operation: Operation, holder: InstanceId },
     /// The leader's strict settings are not safe beside this instance's.

@@ -45,7 +45,7 @@ pub(super) struct Releasing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum OwnLease {
     MayBeHeld,
-    /// It has vanished before its expiry, in strict mode. The other instances wait until it would have expired, unless a
+    /// It has vanished before its expiry. The other instances wait until it would have expired, unless a
     /// release tells them that nobody leads.
     Vanished,
     Gone,
@@ -131,8 +131,8 @@ impl Releasing {
             OwnLease::MayBeHeld if step.now >= self.send_at => self.release(step),
             // A release has failed, and its retry is not due yet.
             OwnLease::MayBeHeld => {}
-            // The store has lost the lease, so there is nothing to delete. But in strict mode the other instances wait
-            // until it would have expired, and one release ends that wait.
+            // The store has lost the lease, so there is nothing to delete. But the other instances wait until it
+            // would have expired, and one release ends that wait.
             OwnLease::Vanished => {
                 self.release(step);
                 self.lease = OwnLease::Gone;
@@ -156,7 +156,7 @@ impl Releasing {
         result: Result<Answer, CallError>,
         step: &mut Step<'_>,
     ) -> Phase {
-        if matches!(request.action, Action::Renew { .. }) {
+        if matches!(request.action, Action::Renew { .. } | Action::Restore { .. }) {
             return self.renewal_answered(request.sent_at, result, step);
         }
         match result {
@@ -263,7 +263,8 @@ impl Releasing {
     /// Handles the refused renewal that has just ended the term. Its answer says whether a release is still of use, and
     /// when to contend again.
     pub(super) fn lease_was_lost(&mut self, sent_at: Instant, answer: Answer, step: &mut Step<'_>) {
-        // In strict mode, the other instances wait out a lease that has vanished, unless we send a release.
+        // The other instances wait out a lease that has vanished, unless we send a release. Outside strict mode, such a lease
+        // would have been restored.
         let is_strict = step.timing.strict.is_some();
         self.lease = if is_strict && answer == Answer::Vacant { OwnLease::Vanished } else { OwnLease::Gone };
 

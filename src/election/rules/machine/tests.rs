@@ -122,6 +122,7 @@ fn shown(output: &Effect) -> String {
                 format!("acquire attempt {attempt} floor {floor} by {}", until(by))
             }
             Action::Renew { token } => format!("renew {token} by {}", until(by)),
+            Action::Restore { token, .. } => format!("restore {token} by {}", until(by)),
             Action::Release { token } => format!("release {token} by {}", until(by)),
             Action::RaiseFloor { floor } => format!("raise to {floor} by {}", until(by)),
             Action::Look => "look".into(),
@@ -145,6 +146,8 @@ fn shown(output: &Effect) -> String {
         }
         Effect::TokenFarAhead { token, by } => format!("token {token} ahead by {by:?}"),
         Effect::LeaderBelowFloor { token, floor } => format!("{token} is below {floor}"),
+        Effect::LeaseRestored => "restored".into(),
+        Effect::LeaseParked { remaining } => format!("parked for {remaining:?}"),
         Effect::Resubscribe => "resubscribe".into(),
         Effect::WorkOverran { token, ended_at } => format!("overrun {token} since {}", until(ended_at)),
         Effect::ReleaseFinished { unreleased: None } => "done".into(),
@@ -714,12 +717,30 @@ mod leading_a_term {
     }
 
     #[test]
-    fn a_lease_that_is_gone_is_won_again_and_never_renewed() {
+    fn a_lease_that_is_gone_is_restored_and_the_term_goes_on() {
         let mut scene = leading(TIMING);
-        scene.wakes(500, &["renew 7 by 950"]);
-        let again = "acquire attempt 2 floor 7 by 1010";
-        scene.answer(510, Ok(Answer::Vacant), &["demoted 7 lost", "leader none", "done", again]);
-        scene.answer(520, won(8), &["promoted 8 until 1460", "leader me 8"]);
+        scene.wakes(500, &["renew 7 by 950"]).answer(510, Ok(Answer::Vacant), &["restore 7 by 950"]);
+        scene.answer(520, renewed(), &["restored", "renewed until 1460"]);
+    }
+
+    #[test]
+    fn a_lease_that_cannot_be_restored_is_won_again() {
+        let mut scene = leading(TIMING);
+        scene.wakes(500, &["renew 7 by 950"]).answer(510, Ok(Answer::Vacant), &["restore 7 by 950"]);
+        let again = "acquire attempt 3 floor 7 by 1015";
+        scene.answer(515, Ok(Answer::Vacant), &["demoted 7 lost", "leader none", "done", again]);
+        scene.answer(520, won(8), &["promoted 8 until 1465", "leader me 8"]);
+    }
+
+    #[test]
+    fn a_restore_that_fails_ends_the_term_and_is_released() {
+        let mut scene = leading(TIMING);
+        scene.wakes(500, &["renew 7 by 950"]).answer(510, Ok(Answer::Vacant), &["restore 7 by 950"]);
+        scene.answer(
+            520,
+            unknown(),
+            &["demoted 7 lost", "failed renew: oh", "leader none", "release 7 by 1020"],
+        );
     }
 
     #[test]
@@ -735,12 +756,11 @@ mod leading_a_term {
     }
 
     #[test]
-    fn a_lease_of_ours_whose_term_was_lost_is_won_again_at_once() {
+    fn a_lease_of_ours_whose_record_was_lost_is_restored() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
         let holding = HeldLease { holder: "me".into(), token: None, remaining: Some(500 * MS), strict: None };
-        let again = "acquire attempt 2 floor 7 by 1010";
-        scene.answer(510, Ok(Answer::Held(holding)), &["demoted 7 lost", "leader none", "done", again]);
+        scene.answer(510, Ok(Answer::Held(holding)), &["restore 7 by 950"]);
     }
 
     #[test]

@@ -362,7 +362,7 @@ impl EventLoop {
     }
 
     /// Whether a job relies on its lease while the store is unreachable, which makes reconnecting urgent. The store may
-    /// return without the lease, and then two instances lead until this one has reconnected.
+    /// return without the lease, and a new process may then win it before this one has put it back.
     fn leads_without_store(&self) -> bool {
         self.unsent.is_failing() && !self.relied_on.is_empty()
     }

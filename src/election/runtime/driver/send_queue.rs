@@ -106,7 +106,9 @@ impl SendQueue {
         if self.waiting.len() > LARGEST_BATCH {
             // Renewals go first, so that acquiring many shards does not cost this instance those that it holds.
             // Their key is `false`, which sorts before `true`.
-            self.waiting.sort_by_key(|queued| !matches!(queued.operation.script, LeaseScript::Renew { .. }));
+            self.waiting.sort_by_key(|queued| {
+                !matches!(queued.operation.script, LeaseScript::Renew { .. } | LeaseScript::Restore { .. })
+            });
         }
         self.take_ready_operations()
     }

@@ -84,7 +84,7 @@ impl CleanUp {
     /// Whether the term's lease still keeps other instances from leading.
     fn is_protected(&self, shared: &SharedState) -> bool {
         match self.lease_end.get() {
-            // Redis has lost the lease. Only strict mode makes the others wait until it would have expired.
+            // Redis has lost the lease. Only strict mode is sure to make the others wait until it would have expired.
             Some((LeaseEnd::Vanished, until)) => self.timing.strict.is_some() && Instant::now() < *until,
             _ => !shared.lease_remaining(self.token).is_zero(),
         }

@@ -12,6 +12,8 @@
 //!   records the data set.
 //! - The *counted* replicas are their recorded number, if more were attached than configured. They raise the quorum.
 
+mod loss;
+
 use std::time::Duration;
 
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
@@ -36,6 +38,10 @@ pub(crate) struct GroupKeys {
     pub(crate) resign: Option<u64>,
     /// The token that the next term must exceed, a field of the term key.
     pub(crate) floor: Option<u64>,
+    /// The server on which the latest lease was recorded, a field of the term key.
+    pub(crate) server: Option<DataSetId>,
+    /// The latest time at which the term key may have lost a term, one of its fields.
+    pub(crate) lost_at: Option<Duration>,
     pub(crate) standbys: StoredStandbys,
 }
 
@@ -57,7 +63,7 @@ pub(crate) struct StoredTerm {
     pub(crate) ttl: Duration,
     /// The field `lineage`: the data set in which a lease of this group was last acknowledged.
     pub(crate) data_set: Option<DataSetId>,
-    /// When the last lease expires, by the clock in [`ServerState::now`]. Only strict mode records it.
+    /// When the last lease expires, by the clock in [`ServerState::now`]. Zero after its release.
     pub(crate) until: Option<Duration>,
     /// The holder's strict settings, if it has any. For a parked lease, with the longest ttl that any instance knew of.
     pub(crate) strict: Option<Strictness>,
@@ -91,7 +97,7 @@ struct AcquireRequest {
     after_outage: bool,
 }
 
-/// Whether strict mode lets an attempt win.
+/// Whether an attempt may win.
 enum Parking {
     /// The attempt may win. Its reply must include these counted replicas.
     NotNeeded(Option<CountedReplicas>),
@@ -128,6 +134,12 @@ impl GroupKeys {
             LeaseScript::Renew { token, ref data_set } => {
                 self.renew(operation, token, data_set.as_ref(), server)
             }
+            LeaseScript::Restore { token, attempt, rank } => {
+                let caller = StoredStandby { id: id.clone(), rank, seen: server.time(), lifetime: ttl };
+                let request =
+                    AcquireRequest { caller, ttl, strict, attempt, floor: token, after_outage: false };
+                Ok(self.restore(&request, server).into())
+            }
             LeaseScript::Release { token, reason } => {
                 Ok(self.release(operation, token, reason, server).into())
             }
@@ -148,6 +160,9 @@ impl GroupKeys {
         request: &AcquireRequest,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
+        if request.strict.is_none() {
+            self.note_loss(request.floor, server);
+        }
         self.cap_expiry(server.now);
         if self.is_held_by_another(request) {
             return Ok(self.look(server.now).into());
@@ -161,7 +176,11 @@ impl GroupKeys {
         let token = next_token(last_term.token, server.time_us, floor)
             .ok_or_else(|| no_token_left(last_term.token, floor))?;
 
-        let counted_replicas = match self.park_if_needed(request, server)? {
+        let parking = match request.strict {
+            Some(strict) => self.park_if_needed(request, strict, server)?,
+            None => self.wait_for_earlier_lease(request, server.now),
+        };
+        let counted_replicas = match parking {
             Parking::Parked(reply) => return Ok(reply),
             Parking::NotNeeded(counted) => counted,
         };
@@ -170,6 +189,9 @@ impl GroupKeys {
         }
 
         self.begin_term(request, token, server);
+        if request.strict.is_none() {
+            self.lost_at = None;
+        }
         // The caller reports a token that is far ahead of the server's time, which shows that a clock was once wrong.
         let ahead = Duration::from_micros(token.saturating_sub(server.time_us));
         // A strict caller checks that the data set is still the same after it has waited for the replicas.
@@ -206,7 +228,7 @@ impl GroupKeys {
         if strict.is_none() {
             // This term waits for no replicas. Forget the data set, so that the next strict instance parks the lease.
             term.data_set = None;
-            term.until = None;
+            self.server = Some(server.data_set.clone());
         }
         self.term = Some(term);
     }
@@ -242,11 +264,14 @@ impl GroupKeys {
         // If somebody has removed the expiry, there is no time left to report, so the full ttl stands in.
         let left = remaining(lease, server.now).unwrap_or(ttl);
         lease.expires = Some(server.now.saturating_add(ttl));
-        let answer = Answer::Renewed { left, resign: is_asked_to_resign };
-        let Some(strict) = strict else { return Ok(answer.into()) };
-
-        // Strict mode also records the expiry, the data set and the replicas.
         term.until = lease.expires;
+        let answer = Answer::Renewed { left, resign: is_asked_to_resign };
+        let Some(strict) = strict else {
+            self.note_new_server(server);
+            return Ok(answer.into());
+        };
+
+        // Strict mode also records the data set and the replicas.
         // Recording the data set spares the next leader parking the lease. The caller asks for it only after renewing
         // there for the longest ttl, when any lease from an earlier data set has expired.
         if data_set == Some(server.data_set) {
@@ -276,7 +301,7 @@ impl GroupKeys {
         let own_term = self.term_of(id, token);
         let is_latest_term = own_term.is_some();
         if let Some(term) = own_term {
-            // Strict instances wait for the recorded expiry even if the lease is gone. Zero ends that wait.
+            // Other instances wait for the recorded expiry even if the lease is gone. Zero ends that wait.
             term.update_expiry(Duration::ZERO);
         }
         if self.lease.is_none() {
@@ -306,6 +331,9 @@ impl GroupKeys {
             return Answer::Recorded;
         }
         let floor = floor.max(self.floor.unwrap_or(0));
+        if last_token == 0 {
+            self.lost_at = Some(now);
+        }
         if let Answer::Held(HeldLease { token: Some(token), .. }) = self.look(now) {
             // The leader still needs its token to renew during its clean-up.
             self.floor = Some(floor);
@@ -467,9 +495,9 @@ impl GroupKeys {
     fn park_if_needed(
         &mut self,
         request: &AcquireRequest,
+        strict: Strictness,
         server: ServerState<'_>,
     ) -> Result<Parking, CallError> {
-        let Some(strict) = request.strict else { return Ok(Parking::NotNeeded(None)) };
         server.refuse_excess_replicas(strict.replicas)?;
         let id = &request.caller.id;
         let is_known_data_set = self.has_recorded(server.data_set);
@@ -631,8 +659,7 @@ impl ServerState<'_> {
 }
 
 impl StoredTerm {
-    /// Changes the recorded expiry, until which strict instances wait if the lease vanishes. Only a strict term records
-    /// one.
+    /// Changes the recorded expiry, if there is one. Other instances wait until then if the lease vanishes.
     fn update_expiry(&mut self, expires: Duration) {
         if self.until.is_some() {
             self.until = Some(expires);

@@ -49,13 +49,14 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
     let ttl = millis(operation.ttl);
     match operation.script {
         LeaseScript::Acquire { attempt, floor, wait, rank, after_outage } => {
-            // `follow.lua` describes these arguments. The `=` distinguishes empty metadata from none, and a `!` after
-            // the rank carries `after_outage`.
-            let metadata = operation.id.metadata().map_or_else(String::new, |text| format!("={text}"));
+            // A `!` after the rank carries `after_outage`.
             let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
-            let caller = (id, ttl, floor, attempt, rank, millis(wait), metadata);
             let strict_arguments = strict.map(|strict| (millis(strict.longest), strict.replicas));
-            eval(acquire_script, group, (caller, group.name(), group.kind().as_str(), strict_arguments))
+            eval(acquire_script, group, (caller(operation, floor, attempt, rank, wait), strict_arguments))
+        }
+        LeaseScript::Restore { token, attempt, rank } => {
+            let wait = Duration::ZERO;
+            eval(script!("restore.lua"), group, caller(operation, token, attempt, rank.to_string(), wait))
         }
         LeaseScript::Renew { token, ref data_set } => match strict {
             None => eval(script!("renew.lua"), group, (id, token, ttl)),
@@ -76,6 +77,30 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
         LeaseScript::Job(ref job) => job_command(group, id, job),
         LeaseScript::FollowUp(ref follow_up) => follow_up_command(operation, follow_up),
     }
+}
+
+/// The arguments that `follow.lua` describes.
+fn caller(
+    operation: &LeaseOperation,
+    floor: u64,
+    attempt: u64,
+    rank: String,
+    wait: Duration,
+) -> impl ToRedisArgs {
+    let LeaseOperation { group, id, ttl, .. } = operation;
+    // The `=` distinguishes empty metadata from none.
+    let metadata = id.metadata().map_or_else(String::new, |text| format!("={text}"));
+    (
+        id.as_str(),
+        millis(*ttl),
+        floor,
+        attempt,
+        rank,
+        millis(wait),
+        metadata,
+        group.name(),
+        group.kind().as_str(),
+    )
 }
 
 /// The `EVAL` of a script on the group's lease key and term key. Tuples and lists among the arguments are flattened, and
@@ -187,10 +212,11 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
                 // A data set follows only if `ConfirmParked` must still record it, once replicas acknowledge the lease.
                 if data_set.is_empty() { Some(answer.into()) } else { with_data_set(answer, data_set) }
             }
+            ("lost", [left]) => Some(Answer::Held(HeldLease::lost(parse_remaining(left)??)).into()),
             ("ghost", []) => Some(Answer::Outdated.into()),
             _ => None,
         },
-        LeaseScript::Renew { .. } => {
+        LeaseScript::Renew { .. } | LeaseScript::Restore { .. } => {
             let ("renewed" | "resign", [left, data_set @ ..]) = (word, rest) else { return None };
             // "resign" is a renewal that also asks the leader to step down. `left` is the lease's time left before the
             // renewal. If somebody had removed the expiry, the full ttl stands in.

@@ -93,11 +93,16 @@ impl RedisSession {
             request = request.discard_if_abandoned();
         }
         for (position, operation) in batch.iter().enumerate() {
-            if first_acquire == Some(position) {
-                request.add(&first_acquire_command(operation));
+            let mut call = if first_acquire == Some(position) {
+                first_acquire_command(operation)
             } else {
-                request.add(&command(operation));
+                command(operation)
+            };
+            let has_caller = is_acquire(operation) || matches!(operation.script, LeaseScript::Restore { .. });
+            if has_caller && operation.strict.is_none() && self.connection.is_ephemeral() {
+                call.arg("ephemeral");
             }
+            request.add(&call);
         }
         let sent_at = Instant::now();
         let Response { mut replies, wait, route, .. } =

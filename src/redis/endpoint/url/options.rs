@@ -8,7 +8,13 @@ use crate::redis::endpoint::server::Credentials;
 pub(super) struct UrlOptions {
     pub(super) database: Option<u32>,
     pub(super) insecure: bool,
+    pub(super) is_ephemeral: bool,
     pub(super) sentinel_login: Option<Credentials>,
+}
+
+/// Reads the value of the parameter `ephemeral`.
+pub(super) fn parse_ephemeral(value: &str) -> Result<bool, &'static str> {
+    value.to_ascii_lowercase().parse().map_err(|_| "has an ephemeral other than true or false")
 }
 
 impl UrlOptions {
@@ -42,6 +48,7 @@ impl UrlOptions {
                     options.database =
                         Some(number.ok_or("has a db parameter that is not a database number")?);
                 }
+                ("ephemeral", value) => options.is_ephemeral = parse_ephemeral(value)?,
                 // The handshake negotiates the protocol.
                 ("protocol", "2" | "3" | "resp2" | "resp3") => {}
                 ("protocol", _) => return Err("has a protocol other than resp2 or resp3"),
@@ -71,7 +78,7 @@ impl UrlOptions {
                 }
                 _ => {
                     return Err(
-                        "has an unknown parameter; supported are db, protocol, ssl_cert_reqs, sentinel_username and sentinel_password",
+                        "has an unknown parameter; supported are db, ephemeral, protocol, ssl_cert_reqs, sentinel_username and sentinel_password",
                     );
                 }
             }

@@ -32,6 +32,17 @@ fn good_urls_are_read() {
 }
 
 #[test]
+fn a_server_is_ephemeral_only_if_its_url_says_so() {
+    let is_ephemeral = |url: &str| Server::parse(url, PORT).map(|server| server.is_ephemeral).ok();
+    for url in ["redis://h?db=1", "unix:///s?db=1"] {
+        assert_eq!(is_ephemeral(url), Some(false), "{url}");
+        for (value, expected) in [("true", Some(true)), ("False", Some(false)), ("yes", None), ("", None)] {
+            assert_eq!(is_ephemeral(&format!("{url}&ephemeral={value}")), expected, "{url}, {value}");
+        }
+    }
+}
+
+#[test]
 fn tls_is_asked_for_by_the_scheme() {
     for (url, tls) in [("rediss://u:p@h/2", true), ("Valkeys://u:p@h/2", true), ("redis://u:p@h/2", false)] {
         match Server::parse(url, PORT) {
@@ -184,8 +195,8 @@ fn bad_urls_are_refused_with_what_is_wrong_and_without_the_password() {
         ("redis://u:hunter2@h?db=-1", "not a database number"),
         ("redis://u:hunter2@h/0#insecure", "does not use TLS"),
         ("redis://u:hun#ter2@h", "percent-encode the password"),
-        ("unix:///run/s?database=3&pass=hunter2", "db, user, pass and protocol"),
-        ("unix:///run/s?pass=hunter2&", "db, user, pass and protocol"),
+        ("unix:///run/s?database=3&pass=hunter2", "db, ephemeral, user, pass and protocol"),
+        ("unix:///run/s?pass=hunter2&", "db, ephemeral, user, pass and protocol"),
         ("unix:///run/s?pass=hunter2#db", "fragment"),
         ("redis://0.0.0.0", "wildcard"),
         ("unix://", "no socket path"),

@@ -21,6 +21,8 @@ pub(crate) struct StoredProbe {
     pub(crate) damaged_key: Option<String>,
     /// The tokens of the group's last terms.
     tokens: Vec<String>,
+    /// When the election last noticed that the group's record may have lost a term.
+    lost_at: Option<String>,
     /// On a cluster, how often the connections to the queue's node were interrupted.
     interruptions: u64,
 }
@@ -28,11 +30,12 @@ pub(crate) struct StoredProbe {
 impl StoredProbe {
     /// Whether the earlier sample has vanished, and probably not by a removal.
     ///
-    /// A removal leaves no trace, but a server that loses its data also forgets the group's terms. On a cluster those can be on
-    /// another node, so an interruption counts too if no schedule is left.
+    /// A removal leaves no trace, but a server that loses its data also forgets the group's terms, unless the leader puts its own
+    /// back. On a cluster those can be on another node, so an interruption counts too if no schedule is left.
     pub(crate) fn shows_loss_since(&self, earlier: &Self) -> bool {
         let has_vanished = earlier.sample.is_some() && self.sample != earlier.sample;
-        let knows_terms = self.tokens.iter().any(|token| earlier.tokens.contains(token));
+        let was_restored = self.lost_at.is_some() && self.lost_at != earlier.lost_at;
+        let knows_terms = !was_restored && self.tokens.iter().any(|token| earlier.tokens.contains(token));
         let may_have_restarted = self.sample.is_none() && self.interruptions != earlier.interruptions;
         has_vanished && (!knows_terms || may_have_restarted)
     }
@@ -53,15 +56,16 @@ impl ScheduleStore<'_> {
         let reply = self.session.connection.send_within(limit, &keys[0], &eval);
         let (sample, damaged_key) = reply.and_then(decode).map_err(|error| not_read(&keys[0], error))?;
 
-        let read_terms = cmd("HMGET").arg(term_key).arg(LedPeriod::fields()).take();
+        let read_terms = cmd("HMGET").arg(term_key).arg(LedPeriod::fields()).arg("lost_at").take();
         let reply = self.session.connection.send_within(limit, term_key, &read_terms);
-        let terms: Vec<Value> = reply
+        let mut terms: Vec<Value> = reply
             .and_then(decode)
             .map_err(|error| Error::call(format!("read the terms in {term_key:?}"), error))?;
+        let lost_at = terms.pop().and_then(|value| Some(text(&value)?.to_string()));
         let tokens =
             terms.iter().filter_map(|term| Some(text(term)?.split_once(' ')?.0.to_owned())).collect();
 
         let interruptions = if self.session.keys.is_cluster { self.session.store.interruptions() } else { 0 };
-        Ok(StoredProbe { sample, damaged_key, tokens, interruptions })
+        Ok(StoredProbe { sample, damaged_key, tokens, lost_at, interruptions })
     }
 }

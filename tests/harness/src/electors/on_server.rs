@@ -45,8 +45,23 @@ pub fn expire_soon(admin: &mut Admin, key: &str) -> u64 {
     let time = admin.command(&["TIME"]);
     let [seconds, micros] = [0, 1].map(|at| time.list()[at].text().parse::<u64>().expect("a number"));
     let end_ms = seconds * 1000 + micros / 1000 + 200;
-    assert_eq!(admin.command(&["PEXPIREAT", key, &end_ms.to_string()]).int(), 1, "there is a lease");
+    assert_eq!(end_lease_at(admin, key, end_ms), 1, "there is a lease");
     end_ms * 1000
+}
+
+/// Ends the lease as if it had expired. If it were only deleted, it would be parked, and its leader would put it back.
+pub fn expire(admin: &mut Admin, key: &str) {
+    end_lease_at(admin, key, 1);
+}
+
+/// Moves the lease's end, and the record's copy of it. Returns 1 if there was a lease.
+fn end_lease_at(admin: &mut Admin, key: &str, unix_ms: u64) -> i64 {
+    const SCRIPT: &str = "redis.call('HSET', KEYS[2], 'until', ARGV[1])
+        redis.call('HDEL', KEYS[2], 'lost_at')
+        return redis.call('PEXPIREAT', KEYS[1], ARGV[1])";
+    // A shard's lease has a hash tag already.
+    let term = if key.contains("}:shard:") { format!("{key}:term") } else { term_of(key) };
+    admin.command(&["EVAL", SCRIPT, "2", key, &term, &unix_ms.to_string()]).int()
 }
 
 /// The number in a field of the term key.

@@ -9,16 +9,18 @@ use super::*;
 const SHORT_LEASE: [&str; 2] = ["--ttl", "5s"];
 
 #[test]
-fn a_run_is_repeated_if_redis_restarts_empty_during_it() {
+fn a_run_goes_on_if_redis_restarts_empty_during_it() {
     in_both_modes(|mode| {
-        let mut job = JobFixture::new(mode, "", &format!("{LOG_DUE}; test $(wc -l < out) -gt 1 || sleep 60"));
+        let mut job = JobFixture::new(mode, "", &format!("{LOG_DUE}; {WAIT_FOR_GO}"));
         let due = job.miss(1)[0];
-        let _machine = job.start("first", &SHORT_LEASE);
+        let machine = job.start("first", &["--ttl", "20s"]);
         job.fleet.wait_for_lines("out", 1);
         job.fleet.server.restart();
-        job.wait_until_idle();
+        machine.prints("has put it back");
+        job.fleet.write("go", "");
+        job.fleet.wait_for_leader(job.group, "first");
         job.wait_for_runs(&[RunOutcome::Succeeded]);
-        assert_eq!(job.logged(), [due; 2]);
+        assert_eq!(job.logged(), [due]);
     });
 }
 
@@ -28,7 +30,7 @@ fn times_that_pass_while_redis_is_down_follow_the_policy_even_if_it_returns_empt
     in_both_modes(|mode| {
         let (mut job, interval) =
             (JobFixture::every("500ms", mode, "missed=all", LOG_DUE), Duration::from_millis(500));
-        let machine = job.start("first", &SHORT_LEASE);
+        let _machine = job.start("first", &SHORT_LEASE);
         job.fleet.wait_for_lines("out", 1);
         job.fleet.server.kill();
         let missed = SystemTime::now() + interval * 2;
@@ -39,7 +41,7 @@ fn times_that_pass_while_redis_is_down_follow_the_policy_even_if_it_returns_empt
         // The outage may have interrupted a run.
         times.dedup();
         assert!(times.windows(2).all(|pair| pair[1] == pair[0] + interval), "{times:?}");
-        machine.prints("Redis has lost the record");
+        job.fleet.wait_for_leader(job.group, "first");
     });
 }
 

@@ -4,7 +4,7 @@ use std::net::TcpListener;
 
 use harness::Proxy;
 use harness::command_line::taskrunner;
-use harness::electors::{expect_listeners, prompt_renewal};
+use harness::electors::{expect_listeners, expire, prompt_renewal};
 use taskrunner::election::RunOutcome::{Abandoned, Failed, Interrupted, Running};
 use taskrunner::election::{RunRecord, history};
 
@@ -80,7 +80,7 @@ fn a_machine_that_cannot_open_a_connection_records_all_that_its_service_does() {
     scene.server.command(&["ACL", "SETUSER", "missed", "resetpass", ">new"]);
     leader.kill();
     // Saves the wait for its expiry.
-    scene.server.command(&["DEL", &key_of(&scene.group)]);
+    expire(&mut scene.server.admin(), &key_of(&scene.group));
     wait_for_runs(&scene, &[Abandoned, Running]);
     wait_for_problems(&scene, |text| !text.contains("Job "));
     standby.prints("recorded over the election's connection");

@@ -6,6 +6,7 @@ use std::sync::LazyLock;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use harness::command_line::taskrunner;
+use harness::electors::expire;
 use taskrunner::election::{Elector, RunLog};
 
 use super::*;
@@ -119,7 +120,7 @@ fn an_interrupted_run_is_repeated_elsewhere_even_if_missed_times_are_skipped() {
         first.signal(signal);
         first.wait();
         if signal == Signal::KILL {
-            scene.server.command(&["PEXPIRE", &key_of(&scene.group), "1"]);
+            expire(&mut scene.server.admin(), &key_of(&scene.group));
         }
         let lines = scene.wait_for_lines(2);
         assert_eq!(lines[0], lines[1]);

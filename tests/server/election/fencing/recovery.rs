@@ -1,8 +1,8 @@
 //! A group whose token has fallen behind a fence gets a larger one.
 
 use harness::electors::{
-    LONG, MS, demotion, expect_listeners, leads, long_lease, next, prompt_renewal, store_at, strict_builder,
-    term_of,
+    LONG, MS, demotion, expect_listeners, expire, leads, long_lease, next, prompt_renewal, store_at,
+    strict_builder, term_of,
 };
 use harness::{CAP, Proxy, Reply, Server, eventually, wait_until};
 use redis::pipe;
@@ -83,7 +83,7 @@ fn the_floor_holds_if_the_lease_is_never_released() {
     let highest = term.token() + HOUR;
     term.check_token(highest).expect_err("a larger token");
     wait_until(|| field(&server, &elector, "floor").is_some());
-    server.command(&["DEL", elector.key()]);
+    expire(&mut server.admin(), elector.key());
     assert!(leads(&start(&server.url())).token() > highest);
 }
 
@@ -93,7 +93,7 @@ fn a_former_leader_that_sees_its_successors_token_disturbs_nobody() {
     let former = start(&server.url());
     let old = leads(&former);
     let guard = old.hold_release().expect("it leads");
-    server.command(&["DEL", former.key()]);
+    expire(&mut server.admin(), former.key());
     let successor = start(&server.url());
     let new = leads(&successor);
     old.check_token(new.token()).expect_err("a later term");
@@ -113,7 +113,8 @@ fn a_go_leader_keeps_its_lease_and_the_term_after_it_is_above_the_fence() {
     term.check_token(highest).expect_err("a larger token");
     elector.stop().expect("it holds nothing");
     assert_eq!(field(&server, &elector, "resign"), None);
-    assert_eq!(server.command(&["GETDEL", elector.key()]).text(), "GO");
+    assert_eq!(server.command(&["GET", elector.key()]).text(), "GO");
+    expire(&mut server.admin(), elector.key());
     assert!(leads(&start(&server.url())).token() > highest);
 }
 
@@ -187,6 +188,8 @@ fn an_instance_that_has_led_or_followed_on_an_old_primary_has_the_leader_resign(
         proxy.reset_all();
         wait_until(|| field(&primary, &leader, "resign") == Some(behind));
         witness.stop().expect("it holds nothing");
+        // This saves the wait for the old primary's lease.
+        primary.command(&["HDEL", &term_of(leader.key()), "lost_at"]);
         let standby = start(&primary.url());
         // The leader may already have renewed and resigned.
         wait_until(|| standby.status().leader.is_some());

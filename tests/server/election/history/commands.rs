@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use harness::command_line::taskrunner;
-use harness::electors::key_of;
+use harness::electors::{expire, key_of};
 use harness::http::get;
 use harness::server::free_port;
 use harness::{CAP, Process, Server, eventually, run};
@@ -54,8 +54,7 @@ fn of_five_jobs_one_can_tell_which_failed_never_ran_hangs_or_changed_its_leader(
     let crashes = spawn(&server, "run --group sync --name web-1 --ttl 1h -- sleep 100");
     shows(&server, "groups", &["sync", "web-1", "running for"]);
     drop(crashes);
-    // As if its lease had expired.
-    server.command(&["DEL", &key_of("sync")]);
+    expire(&mut server.admin(), &key_of("sync"));
     spawn(&server, "run --group sync --name web-2 -- true").wait();
 
     shows(&server, "groups", &["import", "running for"]);

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use harness::electors::{LONG, MS, leads, term_of};
+use harness::electors::{LONG, MS, expire, leads, term_of};
 use harness::{CAP, wait_until};
 use taskrunner::election::{Elector, Leadership, WorkResult, group_status};
 
@@ -138,7 +138,7 @@ fn a_run_that_has_lost_its_process_is_reported_with_its_next_try() {
     let shop = Shop::new();
     let lost = start_with_pause(&shop, HOUR, |it| Ok(it.sleep(LONG)?));
     wait_until(|| group_status(&shop.server.url(), "report").expect("it answers").last_run.is_some());
-    shop.server.command(&["DEL", lost.key()]);
+    expire(&mut shop.server.admin(), lost.key());
     let _next = start_with_pause(&shop, HOUR, |_| Ok(()));
     shop.reports("job_failed", &["was abandoned", "warning", "It is retried in"]);
 }

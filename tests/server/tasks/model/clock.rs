@@ -72,6 +72,7 @@ impl Clock<'_> {
                 if is_its(redis.call('GET', key)) then redis.call('DEL', key) end
             end
             if redis.call('EXISTS', lease) == 0 then
+                redis.call('HDEL', '{' .. lease .. '}:term', 'until')
                 redis.call('PUBLISH', lease .. ':wake', redis.call('HGET', '{' .. lease .. '}:term', 'token') or '0')
             end
             for _, id in ipairs(redis.call('HKEYS', instances)) do

@@ -224,9 +224,9 @@ impl Releasing {
                 let can_wait = job_runs && !self.clean_up.needs_verifying;
                 self.send_at = if can_wait { leading::next_renewal(sent_at, step) } else { step.now };
             }
-            // The store has refused, so there is nothing left to renew or release.
+            // The store has refused, so there is nothing left to renew.
             Ok(answer) => {
-                self.lease = OwnLease::Gone;
+                self.lease = if answer == Answer::Vacant { OwnLease::Vanished } else { OwnLease::Gone };
                 step.note_holder(Operation::Renew, answer);
             }
             Err(error) => {

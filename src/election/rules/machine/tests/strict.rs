@@ -59,14 +59,6 @@ fn leader_work_returns_before_a_vanished_lease_is_released() {
 }
 
 #[test]
-fn without_strict_a_vanished_lease_is_not_released() {
-    let mut scene = leading(TIMING);
-    scene.wakes(500, &["renew 7 by 950"]);
-    let again = "acquire attempt 2 floor 7 by 1010";
-    scene.answer(510, Ok(Answer::Vacant), &["demoted 7 lost", "leader none", "done", again]);
-}
-
-#[test]
 fn a_stop_releases_a_vanished_lease() {
     let mut scene = leading_with_work(STRICT);
     scene.wakes(500, &["renew 7 by 950"]);

@@ -78,6 +78,11 @@ impl Election {
                 Effect::StrictMismatch { operation, holder, strict } => {
                     self.report_strict_mismatch(operation, &holder, strict);
                 }
+                Effect::LeaseRestored => {
+                    self.shared.note_restore();
+                    self.log_restored_lease();
+                }
+                Effect::LeaseParked { remaining } => self.log_parked_lease(remaining),
                 Effect::LeaderBelowFloor { token, floor } => self.log_leader_below_floor(token, floor),
                 Effect::TokenFarAhead { token, by } => self.log_token_far_ahead(token, by),
             }
@@ -259,6 +264,9 @@ impl Election {
         let awaits_work = self.is_work_running || is_guarded;
         self.term = AnnouncedTerm::Demoted { clean_up: Arc::clone(&clean_up), awaits_work };
 
+        if reason == Reason::Lost {
+            self.shared.set_lease_until(None);
+        }
         let demotion = self.end_shared_term(token, reason);
         self.events.send(&Event::Demoted(demotion.clone()));
         self.log_demotion(end);
@@ -443,6 +451,20 @@ impl Election {
             describe_strictness(self.timing.strict),
         );
         self.report_store_error(Error::misconfigured(operation, message));
+    }
+
+    fn log_restored_lease(&self) {
+        let message = "Redis had lost the lease, so this leader has put it back and keeps its term; a restart, a failover, \
+                       a flush or an eviction can cause that, and can lose other data too, such as tasks";
+        self.handle.log_counted(Topic::LeaseRestored, &message);
+    }
+
+    fn log_parked_lease(&self, remaining: Duration) {
+        let message = format!(
+            "Redis may have lost a lease whose holder still leads, so no other instance can take over for {remaining:?}; a \
+             restart, a failover, a flush or an eviction can cause that, and can lose other data too, such as tasks"
+        );
+        self.handle.log_counted(Topic::LeaseParked, &message);
     }
 
     fn log_leader_below_floor(&self, token: u64, floor: u64) {

@@ -269,7 +269,7 @@ impl Election {
     /// Remembers whose lease this instance waits for, so that a promotion can log that the lease had to expire.
     fn track_awaited_lease(&mut self, input: &Input) {
         match input {
-            // A parked lease is withheld by strict mode or reserved for a standby, so it has no holder to name.
+            // A parked lease is withheld after a possible loss or reserved for a standby, so it has no holder to name.
             Input::Answer { result: Ok(Answer::Held(lease)), .. } if !lease.is_parked() => {
                 self.awaited_lease = match lease.remaining {
                     Some(remaining) if lease.holder != self.id => {
@@ -294,6 +294,8 @@ impl Election {
         match answer {
             // The machine extends a running term, with `Effect::Renewed`.
             Answer::Renewed { .. } if self.term.is_promoted() => {}
+            // The machine restores the lease, or ends the term as lost.
+            _ if self.term.is_promoted() && answer.lacks_term_of(&self.id) => {}
             // The term has ended, and the lease was renewed for its clean-up. The job reads the new deadline through
             // `Leadership::lease_remaining`.
             Answer::Renewed { .. } => {
@@ -343,7 +345,7 @@ impl Election {
     /// The error for the log and the status, if the failed operation is a renewal that the machine will retry. The machine
     /// does not report such a failure, but the term is at risk all the same.
     fn retried_renewal_error(&self, error: &CallError) -> Option<Error> {
-        // During a term, the machine sends only renewals.
+        // During a term, the machine only renews and restores.
         let is_retried_renewal =
             self.term.is_promoted() && self.timing.renew_error == RenewErrorPolicy::Retry;
         is_retried_renewal.then(|| Error::store(Operation::Renew, self.group().name(), error.clone()))

@@ -1,9 +1,11 @@
 -- Tries to win the lease with SET NX PX. `acquire` in includes/attempt.lua has the steps.
 -- KEYS: lease, term.
 -- ARGV: the fields of a caller, which includes/follow.lua describes.
--- Returns 'won', the token and the time (µs); what `stand_by` returns; or 'ghost' for an outdated attempt.
+-- Returns 'won', the token and the time (µs); what `stand_by` returns; 'lost' and the ms for which the lease is parked; or
+-- 'ghost' for an outdated attempt.
 --#include "includes/check_write.lua"
 --#include "includes/follow.lua"
+--#include "includes/loss.lua"
 
 local lease, term_key = unpack(KEYS)
 local caller = new_caller(unpack(ARGV))
@@ -12,9 +14,11 @@ local caller = new_caller(unpack(ARGV))
 local refused = check_write(term_key)
 if refused then return refused end
 
+-- A follower looks too, so that the wait after a loss passes while a surviving lease is still held.
+local last_loss = note_loss(term_key, caller)
 local holder = redis.call('GET', lease)
 -- `acquire` starts with the same check. Here it saves a follower the cost of the definitions below.
 if holder and holder ~= caller.id then return stand_by(lease, term_key, caller, holder) end
 
 --#include "includes/attempt.lua"
-return acquire(lease, term_key, caller, holder)
+return acquire(lease, term_key, caller, holder, last_loss)

@@ -5,6 +5,7 @@
 --#include "includes/follow.lua"
 --#include "includes/attempt.lua"
 --#include "includes/eviction.lua"
+--#include "includes/loss.lua"
 
 local lease, term_key = unpack(KEYS)
 local caller = new_caller(unpack(ARGV))
@@ -15,8 +16,9 @@ local function attempt()
   local refused = check_write(term_key)
   if refused then return refused end
 
+  local lost_at = note_loss(term_key, caller)
   local holder = redis.call('GET', lease)
-  return acquire(lease, term_key, caller, holder)
+  return acquire(lease, term_key, caller, holder, lost_at)
 end
 
 return with_eviction_policy(attempt())

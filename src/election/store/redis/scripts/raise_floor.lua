@@ -2,6 +2,7 @@
 -- KEYS: lease, term.
 -- ARGV: the floor.
 -- Returns 'recorded'.
+--#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
 --#include "includes/skip_tokens.lua"
@@ -17,6 +18,8 @@ local token, last_holder, recorded = unpack(redis.call('HMGET', term_key, 'token
 -- Usually a former leader has only seen its successor's token.
 if (tonumber(token) or 0) >= tonumber(floor) then return {'recorded'} end
 if (tonumber(recorded) or 0) > tonumber(floor) then floor = recorded end
+-- The floor's term may still lead, and `note_loss` could no longer tell that the record lacks it.
+if not token then redis.call('HSET', term_key, 'lost_at', digits(server_millis())) end
 
 if token and holder and holder == last_holder and not is_parked(holder) then
   -- The leader still needs its token to renew during its clean-up. Its release, or the next win, applies the floor.

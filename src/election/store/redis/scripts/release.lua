@@ -26,7 +26,7 @@ local term = read_fields(term_key, {'token', 'holder', 'until', 'since', 'floor'
 local is_own_lease = holder == id and term.token == token
 if holder and not is_own_lease then return held(lease, term_key, holder) end
 
--- In strict mode other instances wait until the recorded expiry. This term has ended, so they need not.
+-- Other instances wait until the recorded expiry. This term has ended, so they need not.
 local is_own_term = term.holder == id and term.token == token
 if is_own_term and term['until'] then redis.call('HSET', term_key, 'until', '0') end
 

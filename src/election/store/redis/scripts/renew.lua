@@ -2,8 +2,10 @@
 -- KEYS: lease, term.
 -- ARGV: id, token, ttl (ms).
 -- Returns 'renewed' or 'resign', and the time that was left (ms); 'vacant'; or what includes/held.lua returns.
+--#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
+--#include "includes/new_server.lua"
 
 local lease, term_key = unpack(KEYS)
 local id, token, ttl = unpack(ARGV)
@@ -15,13 +17,19 @@ if refused then return refused end
 -- Only the holder may renew, and only with the latest term's token.
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-local latest, resign, runs = unpack(redis.call('HMGET', term_key, 'token', 'resign', 'runs'))
+local latest, resign, runs, server, lost_at =
+  unpack(redis.call('HMGET', term_key, 'token', 'resign', 'runs', 'server', 'lost_at'))
 if holder ~= id or token ~= latest then return held(lease, term_key, holder) end
 
 local left = redis.call('PTTL', lease)
+-- The time is read first, so that the recorded end is never after the lease's.
+local now = server_millis()
 redis.call('PEXPIRE', lease, ttl)
+redis.call('HSET', term_key, 'until', digits(now + ttl))
+-- The wait after a failover then passes during this term, even if no standby looks.
+note_new_server(term_key, server, lost_at, now)
 
 -- If the leader of a group with runs dies, its run has ended about now.
-if runs then redis.call('HSET', term_key, 'renewed', redis.call('TIME')[1]) end
+if runs then redis.call('HSET', term_key, 'renewed', digits(math.floor(now / 1000))) end
 -- `resign` is the token of a term whose leader is asked to step down.
 return {resign == token and 'resign' or 'renewed', left}

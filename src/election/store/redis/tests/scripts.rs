@@ -298,7 +298,7 @@ fn a_long_holder_is_shortened_but_the_longest_id_stays_complete() {
 
 #[test]
 fn whole_commands_stay_small() {
-    for (action, limit) in [(ACQUIRES, 20_000), (RENEWS, 1400), (RELEASES, 11_200), (Action::Look, 1250)] {
+    for (action, limit) in [(ACQUIRES, 23_000), (RENEWS, 3100), (RELEASES, 11_200), (Action::Look, 1250)] {
         let build = if matches!(action, Action::Acquire { .. }) { first_acquire_command } else { command };
         let bytes = build(&operation(action)).get_packed_command().len();
         assert!(bytes <= limit, "{action:?} sends {bytes} bytes");

@@ -6,7 +6,8 @@
 --   metadata             its metadata or false, sent after a '=' or as an empty string
 --   name, kind           the group's
 --   after_outage         whether its calls were failing a moment ago, sent as a '!' after the rank
--- In strict mode it also has the longest ttl (ms) and the number of replicas.
+-- In strict mode it also has the longest ttl (ms) and the number of replicas. Otherwise the word 'ephemeral' may follow, which
+-- says that a missing record is a new group.
 --
 -- `holder` is the lease's value: the leader's id, or a placeholder while strict mode has *parked* it so that nobody leads.
 -- The hash `term_key` records the latest leader, and the *standbys*: the instances that wait to lead.
@@ -30,6 +31,7 @@ local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, k
     name = name,
     kind = kind,
     after_outage = after_outage,
+    is_ephemeral = longest == 'ephemeral',
     longest = tonumber(longest),
     replicas = tonumber(replicas)
   }
@@ -49,7 +51,7 @@ local function shorten(lease, term_key, holder)
   if left >= 0 and left <= limit then return end
 
   redis.call('PEXPIRE', lease, digits(limit))
-  -- Strict mode keeps a copy of the lease's expiry.
+  -- The term key keeps a copy of the lease's expiry.
   if expiry then redis.call('HSET', term_key, 'until', digits(server_millis() + limit)) end
 end
 

@@ -36,10 +36,15 @@ local function next_token(term_key, last_token, floor, now_us)
   return digits(token)
 end
 
+-- Returns the fields that describe the latest term.
+local function read_last_term(term_key)
+  return read_fields(term_key, {'token', 'holder', 'since', 'ttl', 'attempt', 'terms', 'runs', 'ranked', 'unstable', 'floor',
+    'lineage', 'until', 'replicas', 'longest'})
+end
+
 -- Returns the term that the caller would begin, or nil and the script's reply if it cannot begin one. Writes nothing.
 local function plan_term(term_key, caller)
-  local last = read_fields(term_key, {'token', 'holder', 'since', 'attempt', 'terms', 'runs', 'ranked', 'unstable', 'floor',
-    'lineage', 'until', 'replicas', 'longest'})
+  local last = read_last_term(term_key)
   if is_outdated(caller, last) then return nil, {'ghost'} end
 
   local now_us = server_micros()
@@ -85,16 +90,15 @@ local function write_metadata(term_key, caller)
   if caller.metadata then redis.call('HSET', term_key, 'metadata', caller.metadata, 'metadata_by', caller.id) end
 end
 
--- Writes the planned term of a caller that is not strict. A *strict* one does not lead while an earlier leader may still do so,
--- as after a failover.
+-- Writes the planned term of a caller that is not strict. A *strict* one also needs a quorum of replicas.
 local function write_term(term_key, caller, term)
   write_leader(term_key, caller, term)
 
   -- This deletes the fields that a strict leader has left, since they do not describe this term. The next strict instance then
   -- takes the safe path, and waits for the longest ttl before it leads.
   local last = term.last
-  if last.lineage or last['until'] or last.replicas or last.longest then
-    redis.call('HDEL', term_key, 'lineage', 'syncs', 'until', 'replicas', 'longest')
+  if last.lineage or last.replicas or last.longest then
+    redis.call('HDEL', term_key, 'lineage', 'syncs', 'replicas', 'longest')
   end
 
   write_metadata(term_key, caller)

@@ -4,13 +4,13 @@
 --   attempt           the number of the attempt that won it
 --   resign            the token of a term whose leader is asked to step down
 --   floor             a number that the next token must exceed
--- Strict mode adds:
 --   until             when the lease expires (ms), or 0 after a release
+-- Strict mode adds:
 --   replicas          the configured number of replicas
 --   longest           the longest ttl in the group (ms)
 --   unconfirmed       the token of a win that still waits for replicas
 --   lineage, syncs    the data set, as data_set.lua records it
--- terms.lua, streak.lua, slots.lua and successor.lua describe the fields that they own.
+-- loss.lua, terms.lua, streak.lua, slots.lua and successor.lua describe the fields that they own.
 
 -- Reads these fields, and returns their values by name. A missing field is false.
 -- Scripts that must be small or fast unpack the reply to HMGET into named variables instead.

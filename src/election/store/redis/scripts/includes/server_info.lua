@@ -1,0 +1,14 @@
+-- Reads the server's INFO. A user may lack the permission, and some rented servers refuse it in scripts.
+
+-- Returns the text of a section, or an empty one if the server does not tell it.
+local function read_info(section)
+  -- From Redis 7 on, asking first keeps a refusal out of the ACL log. The call fails if INFO is disabled.
+  local asked, allowed = pcall(function() return redis.acl_check_cmd('INFO', section) end)
+  if asked and not allowed then return '' end
+
+  local text = redis.pcall('INFO', section)
+  return type(text) == 'string' and text or ''
+end
+
+-- Returns a field's value in the text of a section, or nil.
+local function info_field(text, field) return text:match('\n' .. field .. ':(%S+)') end

@@ -1,0 +1,52 @@
+-- Puts back a lease that the server has lost, and its record, so that its leader keeps the term. includes/loss.lua has the rules.
+-- KEYS: lease, term.
+-- ARGV: the fields of a caller, which includes/follow.lua describes. Its floor is the token of its term.
+-- Returns 'renewed' and 0; 'vacant'; or what includes/held.lua returns.
+--#include "../../../../lua/time.lua"
+--#include "includes/check_write.lua"
+--#include "includes/follow.lua"
+--#include "includes/held.lua"
+--#include "includes/loss.lua"
+--#include "includes/new_term.lua"
+
+local lease, term_key = unpack(KEYS)
+local caller = new_caller(unpack(ARGV))
+local token = digits(caller.floor)
+
+-- Whether the lease is parked, and the record has neither a later term nor the end of this one.
+local function may_restore(last, lost_at, now)
+  if math.max(tonumber(last.token) or 0, tonumber(last.floor) or 0) > caller.floor then return false end
+
+  if caller.is_ephemeral and not last.token then return true end
+
+  local is_recorded = last.token == token
+  if is_recorded and (last.holder ~= caller.id or last['until'] == '0') then return false end
+
+  local has_vanished = is_recorded and (tonumber(last['until']) or 0) > now
+  return has_vanished or (lost_at and lost_at + caller.ttl > now)
+end
+
+-- This only tests that the server accepts writes, which a replica does not.
+local refused = check_write(term_key)
+if refused then return refused end
+
+local holder = redis.call('GET', lease)
+if holder and holder ~= caller.id then return held(lease, term_key, holder) end
+
+local lost_at = note_loss(term_key, caller)
+local last = read_last_term(term_key)
+local now_us = server_micros()
+local now = math.floor(now_us / 1000)
+if not may_restore(last, lost_at, now) then
+  if holder then return held(lease, term_key, holder) end
+  return {'vacant'}
+end
+
+if last.token ~= token then
+  -- A token is usually the time at which its term began.
+  local since = digits(math.min(caller.floor, now_us))
+  write_term(term_key, caller, {token = token, since = since, now_ms = now, last = last})
+end
+redis.call('SET', lease, caller.id, 'PX', caller.ttl)
+record_lease(term_key, caller, now)
+return {'renewed', 0}
