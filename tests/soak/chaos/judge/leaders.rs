@@ -158,7 +158,7 @@ fn two_leases(job: &Job, terms: [&Term; 2], both: Span, losses: &Losses) -> Opti
     let is_recent =
         |partition: Span| partition.from < both.to && both.to <= partition.to + ttl + us(3 * SECOND);
     if both.length() <= ttl {
-        Some(exceptions::MISSING_LEASE)
+        Some(exceptions::TWO_PRIMARIES)
     } else {
         terms
             .iter()
