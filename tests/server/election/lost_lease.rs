@@ -109,6 +109,18 @@ fn a_new_process_does_not_win_after_a_restart_from_an_older_snapshot() {
 }
 
 #[test]
+fn a_record_that_begins_with_a_loss_names_its_server() {
+    let mut server = Server::start();
+    let leader = CutOff::start(&server);
+    let standby = standby(&server.url());
+    follows(&standby);
+    flush(&mut server);
+    // A snapshot of this record could otherwise return unnoticed.
+    wait_until(|| server.command(&["HEXISTS", &term_of(standby.key()), "server"]).int() == 1);
+    leader.link.pass();
+}
+
+#[test]
 fn a_new_process_does_not_win_on_a_promoted_replica_that_lagged() {
     let servers = Replicas::start(1);
     lead_and_stop(&servers.master);

@@ -144,7 +144,7 @@ impl GroupKeys {
                 Ok(self.release(operation, token, reason, server).into())
             }
             LeaseScript::Look => Ok(self.look(server.now).into()),
-            LeaseScript::RaiseFloor { floor } => Ok(self.raise_floor(floor, server.now).into()),
+            LeaseScript::RaiseFloor { floor } => Ok(self.raise_floor(floor, server).into()),
             LeaseScript::Resign { ref successor } => {
                 Ok(self.ask_to_resign(successor.clone(), server.now).into())
             }
@@ -325,7 +325,8 @@ impl GroupKeys {
     }
 
     /// Makes the next token larger than `floor`, and asks a leader with a smaller token to resign.
-    fn raise_floor(&mut self, floor: u64, now: Duration) -> Answer {
+    fn raise_floor(&mut self, floor: u64, server: ServerState<'_>) -> Answer {
+        let now = server.now;
         let last_token = self.term.as_ref().map_or(0, |term| term.token);
         if last_token >= floor {
             return Answer::Recorded;
@@ -333,6 +334,7 @@ impl GroupKeys {
         let floor = floor.max(self.floor.unwrap_or(0));
         if last_token == 0 {
             self.lost_at = Some(now);
+            self.server = Some(server.data_set.clone());
         }
         if let Answer::Held(HeldLease { token: Some(token), .. }) = self.look(now) {
             // The leader still needs its token to renew during its clean-up.

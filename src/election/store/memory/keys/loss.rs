@@ -21,6 +21,7 @@ impl GroupKeys {
         self.note_new_server(server);
         if seen > self.highest_token() && seen <= HIGHEST_FLOOR {
             self.floor = Some(seen);
+            self.server = Some(server.data_set.clone());
             self.lost_at = Some(server.now);
         }
         // It is in the future if the clock was set back.

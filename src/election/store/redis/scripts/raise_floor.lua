@@ -5,6 +5,7 @@
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
+--#include "includes/new_server.lua"
 --#include "includes/skip_tokens.lua"
 
 local lease, term_key = unpack(KEYS)
@@ -19,7 +20,10 @@ local token, last_holder, recorded = unpack(redis.call('HMGET', term_key, 'token
 if (tonumber(token) or 0) >= tonumber(floor) then return {'recorded'} end
 if (tonumber(recorded) or 0) > tonumber(floor) then floor = recorded end
 -- The floor's term may still lead, and `note_loss` could no longer tell that the record lacks it.
-if not token then redis.call('HSET', term_key, 'lost_at', digits(server_millis())) end
+if not token then
+  redis.call('HSET', term_key, 'lost_at', digits(server_millis()))
+  record_server(term_key)
+end
 
 if token and holder and holder == last_holder and not is_parked(holder) then
   -- The leader still needs its token to renew during its clean-up. Its release, or the next win, applies the floor.

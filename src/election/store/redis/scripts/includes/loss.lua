@@ -11,8 +11,7 @@
 -- Records when the caller's new lease ends, and on which server.
 local function record_lease(term_key, caller, now)
   redis.call('HSET', term_key, 'until', digits(now + caller.ttl))
-  local id = identify_server()
-  if id then redis.call('HSET', term_key, 'server', id) end
+  record_server(term_key)
 end
 
 -- Checks whether the term key may have lost a term, and records each new sign of that. Returns `lost_at`, or nil.
@@ -26,6 +25,7 @@ local function note_loss(term_key, caller)
   local has_seen_later_term = caller.floor > math.max(tonumber(token) or 0, tonumber(floor) or 0)
   if has_seen_later_term and not is_new_group and caller.floor <= HIGHEST_FLOOR then
     redis.call('HSET', term_key, 'floor', digits(caller.floor))
+    record_server(term_key)
     lost_at = now
   end
 

@@ -20,6 +20,12 @@ local function identify_server()
   return id, math.max(uptime - 1, 0) * 1000
 end
 
+-- Records which server has the term key. Without that, a return to this state after a restart would go unnoticed.
+local function record_server(term_key)
+  local id = identify_server()
+  if id then redis.call('HSET', term_key, 'server', id) end
+end
+
 -- Takes the fields `server` and `lost_at`, and updates both if this is another server. Returns `lost_at`, or nil.
 local function note_new_server(term_key, recorded, lost_at, now)
   lost_at = tonumber(lost_at)
