@@ -439,6 +439,8 @@ pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
                         Action::Renew { token }.into()
                     } else {
                         attempts[who] += 1;
+                        // No term has the token 0.
+                        let token = token.max(1);
                         Action::Restore { token, attempt: attempts[who], rank: Rank::DEFAULT }.into()
                     }
                 }

@@ -448,14 +448,18 @@ impl Plan {
     }
 
     /// How long after the last fault somebody must lead: ttl + wait, one call and the delays of the threads. In strict mode
-    /// there is also one hold, which can follow a failed one. An instance whose jobs stay broken adds its heartbeat and a ttl.
+    /// there is also one hold, which can follow a failed one. Otherwise a possible loss parks the lease for a ttl. An instance
+    /// whose jobs stay broken adds its heartbeat and a ttl.
     pub(super) fn patience(&self) -> Nanos {
         let longest = |of: fn(&Timing) -> Duration| self.instances.iter().map(|it| of(&it.timing)).max();
         let (ttl, wait) = (longest(|timing| timing.ttl), longest(|timing| timing.wait));
         let jitter = longest(|timing| timing.jitter);
         let hold = longest(|timing| timing.strict.map_or(Duration::ZERO, |strict| strict.longest));
         let (ttl, hold) = (ttl.unwrap_or_default(), hold.unwrap_or_default());
-        let sum = ttl.max(hold) + hold + wait.unwrap_or_default() + 3 * jitter.unwrap_or_default();
+        let may_lose_lease = !matches!(self.conditions, Conditions::Calm | Conditions::Within)
+            || self.faults.iter().any(|fault| matches!(fault.kind, FaultKind::Restart));
+        let parked = if may_lose_lease { hold.max(ttl) } else { hold };
+        let sum = ttl.max(hold) + parked + wait.unwrap_or_default() + 3 * jitter.unwrap_or_default();
         let failed_term = self.faults.iter().find_map(|fault| match fault.kind {
             FaultKind::BrokenJobs { who, is_permanent: true, .. } => {
                 Some(self.instances[who].timing.max_silence.unwrap_or_default() + ttl)
