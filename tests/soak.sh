@@ -43,7 +43,7 @@ old-locks    3  rolling deploys from redis-py and (but for --short) rslock, and 
 prefix       1  the server tests of the election again, under a lease prefix and its ACL
 growth       1  threads, descriptors and memory through many changes of the leader
 upgrade      4  the last release and this build in one group, rolled forward and back; needs the git history
-released    12  the tests of the last release, and the examples in its docs, on this build; needs the git history
+released    14  the tests of the last release, and the examples in its docs, on this build; needs the git history
 versions    32  the tests of a real server on Redis 6.2, 7.2 and 8.8, and Valkey 9.1; needs micromamba
 windows      5  the library under Wine, alone and in a group with Linux; installs Wine and MinGW
 simulation   7  three million leases in simulated worlds full of faults
