@@ -20,7 +20,7 @@ mod checker;
 mod coverage;
 mod explore;
 mod instance;
-pub(super) mod model;
+mod model;
 mod plan;
 mod random;
 mod replicas;

@@ -374,7 +374,7 @@ fn near(real: Option<Duration>, model: Option<Duration>) -> bool {
 /// The simulated worlds use a model of the scripts. It answers like the scripts on a real server.
 #[test]
 #[ignore = "needs a server"]
-pub(crate) fn the_model_of_the_scripts_does_what_the_scripts_do() {
+fn the_model_of_the_scripts_does_what_the_scripts_do() {
     let sequences = number("MODEL_SEQUENCES").unwrap_or(20);
     let server = Server::start();
     let mut admin = server.admin();

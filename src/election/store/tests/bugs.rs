@@ -6,7 +6,6 @@
 use std::panic::catch_unwind;
 
 use super::*;
-use crate::election::simulation::model::the_model_of_the_scripts_does_what_the_scripts_do;
 use crate::election::store::redis::codec::PLANTED_BUG;
 
 /// Replaces a call of `redis.call`. In its Lua code, `call` is the real function, `arg` has the arguments (the command,
@@ -148,7 +147,7 @@ const BUGS: [Bug; 14] = [
         does: "do not record when a renewed lease expires",
         before: "if arg[1] == 'HSET' and arg[3] == 'until' and #ARGV == 5 then return 0 end",
         after: "",
-        noticed_by: the_model_of_the_scripts_does_what_the_scripts_do,
+        noticed_by: strict::a_renewal_records_when_the_lease_expires,
     },
 ];
 

@@ -271,6 +271,17 @@ pub(super) fn an_instance_confirms_only_the_lease_that_it_parked_in_this_data_se
 
 #[test]
 #[ignore = "needs a server"]
+pub(super) fn a_renewal_records_when_the_lease_expires() {
+    let server = Server::start();
+    let mut a = instance(&server.url(), "a").strict(0);
+    let token = a.win_at_once(&server);
+    server.command(&["HSET", a.group.term(), "until", "1"]);
+    assert!(matches!(a.renew(token), Ok(Answer::Renewed { .. })));
+    assert_ne!(server.command(&["HGET", a.group.term(), "until"]).text(), "1");
+}
+
+#[test]
+#[ignore = "needs a server"]
 pub(super) fn a_lease_that_vanished_is_parked_by_everyone_but_its_holder() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a").strict(0);
