@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     report::setup(&nodes[0]);
     let queues = [0, 1, 2].map(|node| queue_on(&nodes[0], node));
     let task = Task::<u64>::new("nop");
-    let runner = TaskRunner::builder(format!("redis-cluster://{}", nodes[0].address()), "bench")
+    let runner = TaskRunner::builder(nodes[0].cluster_url(), "bench")
         .queue(Queue::named(&queues[0]))
         .add_queue(Queue::named(&queues[1]))
         .add_queue(Queue::named(&queues[2]))

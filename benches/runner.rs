@@ -294,7 +294,7 @@ fn schedules() {
     let server = Server::start();
     let delay = proxy::calibrate(&server, Duration::from_millis(1)).expect("the proxy answers");
     let proxy = proxy::start(&server, delay);
-    let urls = [server.url(), format!("redis://{}", proxy.address)];
+    let urls = [server.url(), format!("redis://{}?ephemeral=true", proxy.address)];
     report::setup(&server);
     report::header(&["ms until all are dispatched", "loopback", "1 ms away", "ratio (lowest to highest)"]);
 

@@ -87,7 +87,7 @@ fn compare_distances() {
     group.client.inspector().pause("queue").expect("it is paused");
     let delay = proxy::calibrate(&group.server, Duration::from_millis(1)).expect("the proxy answers");
     let proxy = proxy::start(&group.server, delay);
-    let urls = [group.server.url(), format!("redis://{}", proxy.address)];
+    let urls = [group.server.url(), format!("redis://{}?ephemeral=true", proxy.address)];
 
     report::header(&[&["ms until all are dispatched", "loopback", "1 ms away"][..], &LAST_COLUMNS].concat());
     let trials = alternate(pairs, |side| group.trial(|| group.dispatch_due(&urls[side])));

@@ -13,7 +13,10 @@ use crate::records::fields;
 use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, acl_pattern, shortened};
 
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
+const PARKS_AFTER_FAILOVER: &str = "a lease that a failover loses is parked, so there is no second leader";
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
+const WITHOUT_INFO: &str =
+    "eviction, persistence and replicas are unknown, and a restart or a failover can lose a lease unnoticed";
 const SUPPORT_ADVICE: &str =
     "the refusal does not come from an ACL, so check what your server or proxy supports";
 /// A server that starts with `appendonly yes` ignores its snapshot, so the append-only file must be complete by then.
@@ -170,7 +173,7 @@ impl RedisStore {
             let advice = "use a redis-cluster:// URL, or rediss-cluster:// for TLS";
             findings.push(Finding::problem("sharding", text, advice));
         }
-        match unsupported("info", "eviction, persistence and replicas are unknown", &of_info) {
+        match unsupported("info", WITHOUT_INFO, &of_info) {
             Some(finding) => findings.push(finding),
             None => findings.extend(judge_for(self, &mut probe, &group, &info, &deadline)),
         }
@@ -183,7 +186,8 @@ impl RedisStore {
         } else {
             read_only_warning(&mut probe, &group, &info, &deadline)
         };
-        let of_sentinels = self.endpoint().sentinel_warnings(&deadline);
+        let mut of_sentinels = proof_warnings(self, &mut probe, &group, &deadline);
+        of_sentinels.extend(self.endpoint().sentinel_warnings(&deadline));
         findings.extend(of_sentinels.iter().map(|text| Finding::good("sentinels", text)));
         findings.extend(last_warning);
         Ok(findings)
@@ -228,12 +232,12 @@ impl RedisStore {
             infos.extend(routes.filter_map(|key| probe.info(key, &within(CHECK_LIMIT / 2)).ok()));
         }
         let deadline = within(CHECK_LIMIT);
-        let matters = infos.iter().any(|info| judge(info, true) != judge(info, false));
+        let matters = infos.iter().any(|info| judge(info, true, false) != judge(info, false, false));
         let mut modes = leases.iter().filter_map(|lease| probe.uses_strict_mode(lease, &deadline));
         let is_strict = matters && modes.next() == Some(true) && modes.all(|is_strict| is_strict);
 
         let mut nodes = infos.iter().map(|info| {
-            let mut findings = [write_problems(info), judge(info, is_strict)].concat();
+            let mut findings = [write_problems(info), judge(info, is_strict, self.knows_primary())].concat();
             if has_queues {
                 judge_for_queues(info, &mut findings);
             }
@@ -264,6 +268,10 @@ impl RedisStore {
             quorum_problem(&group, &probe.info(group.own_key(), &deadline).ok()?, configured, counted)
         };
         groups.filter_map(check).collect()
+    }
+
+    fn knows_primary(&self) -> bool {
+        self.is_cluster() || self.endpoint().has_sentinel_majority().is_some()
     }
 }
 
@@ -303,6 +311,23 @@ fn lease_problem(
         Err(error) => return Err(error),
     };
     Ok(Some(Finding::problem("lease", text, advice)))
+}
+
+/// What keeps an instance from proving that its server is the primary, if it uses Sentinels.
+fn proof_warnings(store: &RedisStore, probe: &mut Probe, group: &Group, deadline: &Deadline) -> Vec<String> {
+    let Some(has_majority) = store.endpoint().has_sentinel_majority() else { return Vec::new() };
+    let mut warnings = Vec::new();
+    if !has_majority {
+        let text = "the URL has fewer than three Sentinels, so a partition that leaves one with an old primary can give two \
+            leaders; list each Sentinel";
+        warnings.push(text.to_owned());
+    }
+    if probe.refuses_wait(group, deadline) {
+        let text = "the server refuses WAIT, so a partition that cuts a leader off from most Sentinels can give two leaders; \
+            give this user +wait";
+        warnings.push(text.to_owned());
+    }
+    warnings
 }
 
 /// The finding if a failover would leave this primary writable. Its open connections would then never notice the failover.
@@ -349,12 +374,14 @@ fn unsupported(subject: &'static str, consequence: &str, refusals: &[Refusal]) -
 fn judge_for_queues(info: &str, findings: &mut [Finding]) {
     for finding in findings {
         if finding.subject == "persistence" && field(info, "aof_enabled") == Some("0") {
-            let text = "a restart can lose tasks and the lease: the append-only file is off";
+            let text = "a restart can lose tasks: the append-only file is off";
             *finding = Finding::problem("persistence", text, PERSISTENCE_ADVICE);
         }
-        if let ("replicas", Some(advice)) = (finding.subject, &mut finding.advice) {
-            finding.text =
-                "a failover can lose the lease and the latest tasks: replicas are a moment behind".into();
+        if finding.subject == "replicas" && finding.text == PARKS_AFTER_FAILOVER {
+            let text = "a failover can lose the latest tasks: replicas are a moment behind";
+            *finding = Finding::problem("replicas", text, "use wait_for_replicas");
+        } else if let ("replicas", Some(advice)) = (finding.subject, &mut finding.advice) {
+            finding.text += ", and can lose the latest tasks";
             *advice += " for the lease, and wait_for_replicas for the tasks";
         }
     }
@@ -377,7 +404,7 @@ fn judge_for(
         return judge_for(store, probe, &shard, &info, deadline);
     }
 
-    let mut findings: Vec<Finding> = judge(info, configured.is_some());
+    let mut findings: Vec<Finding> = judge(info, configured.is_some(), store.knows_primary());
     if let Some(problem) = configured.and_then(|configured| quorum_problem(group, info, configured, counted))
     {
         findings.retain(|finding| finding.subject != "replicas");
@@ -489,12 +516,12 @@ fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u3
     })
 }
 
-/// What the text of INFO means for a lease.
-fn judge(info: &str, is_strict: bool) -> Vec<Finding> {
+/// What the text of INFO means for a lease. With `knows_primary`, Sentinels or a cluster say which server is the primary.
+fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
     let fields =
         ["maxmemory", "maxmemory_policy", "aof_enabled", "connected_slaves"].map(|name| field(info, name));
     let [Some(limit), Some(policy), Some(append_only), Some(replicas)] = fields else {
-        let text = "this user cannot see eviction, persistence and replicas";
+        let text = "this user cannot see eviction, persistence and replicas, nor that a restart or a failover may have lost a lease";
         return vec![Finding::problem("info", text, "give it +info, or run this as another user")];
     };
     let eviction = match (limit, policy) {
@@ -511,22 +538,20 @@ fn judge(info: &str, is_strict: bool) -> Vec<Finding> {
         "1" => Finding::good("persistence", "the append-only file keeps the lease in a restart"),
         _ if is_strict => Finding::good("persistence", "strict mode prevents two leaders after a restart"),
         _ => {
-            let text = "a restart can lose the lease: the append-only file is off";
-            let advice =
-                format!("{PERSISTENCE_ADVICE}; or use strict mode (taskrunner run --strict {replicas})");
-            Finding::problem("persistence", text, advice)
+            let text =
+                "a restart can lose the group's record, such as its last run: the append-only file is off";
+            Finding::problem("persistence", text, PERSISTENCE_ADVICE)
         }
     };
     let replication = match replicas {
         "0" => Finding::good("replicas", "there are none that a failover could promote"),
         _ if is_strict => Finding::good("replicas", "strict mode prevents two leaders after a failover"),
+        _ if knows_primary => Finding::good("replicas", PARKS_AFTER_FAILOVER),
         _ => {
-            let text = "a failover can lose the lease: replicas are a moment behind";
-            Finding::problem(
-                "replicas",
-                text,
-                format!("use strict mode (taskrunner run --strict {replicas})"),
-            )
+            let text = "a failover can give two leaders while the old primary still accepts writes";
+            let advice =
+                format!("use a Sentinel or cluster URL, or strict mode (taskrunner run --strict {replicas})");
+            Finding::problem("replicas", text, advice)
         }
     };
     vec![eviction, persistence, replication]
@@ -554,7 +579,8 @@ mod tests {
             )
         };
         let problems = |info: &str, is_strict| {
-            let findings = judge(info, is_strict).into_iter().filter(|finding| finding.advice.is_some());
+            let findings =
+                judge(info, is_strict, false).into_iter().filter(|finding| finding.advice.is_some());
             findings.map(|finding| finding.subject).collect::<Vec<_>>()
         };
         let cases: [(String, &[&str], &[&str]); 6] = [

@@ -33,6 +33,7 @@ pub(crate) use connect::lookup::{Lookups, Resolver};
 pub(crate) use deadline::{Deadline, Waker};
 pub(crate) use endpoint::Endpoint;
 pub(crate) use endpoint::cluster::slot;
+pub(crate) use endpoint::primary::proof::SentinelProof;
 pub use endpoint::server::Credentials;
 pub(crate) use error::{CallError, ErrorClass, Outcome};
 pub(crate) use error_code::ErrorCode;

@@ -72,7 +72,7 @@ fn the_test_client_compares_numbers_by_value_and_members_in_any_order() {
 #[test]
 fn a_tls_handshake_starts_although_rustls_has_two_providers() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let url = format!("rediss://{}/#insecure", listener.local_addr().expect("an address"));
+    let url = format!("rediss://{}/?ephemeral=true#insecure", listener.local_addr().expect("an address"));
     let (sender, first_byte) = mpsc::channel();
     thread::spawn(move || sender.send(listener.accept().ok().and_then(|(it, _)| it.bytes().next()?.ok())));
 
@@ -94,7 +94,7 @@ impl Server {
         let mut command = Command::new(env::var("REDIS_SERVER").expect("tests/scripts/check_features.sh sets it"));
         command.args(["--port", "0", "--save", "", "--unixsocket"]).arg(&socket);
         let process = command.current_dir(&directory).stdout(Stdio::null()).spawn().expect("it starts");
-        let server = Self { process, url: format!("unix://{}", socket.display()), _directory: directory };
+        let server = Self { process, url: format!("unix://{}?ephemeral=true", socket.display()), _directory: directory };
 
         let give_up_at = Instant::now() + CAP;
         while !socket.exists() {

@@ -26,7 +26,7 @@ pub(crate) fn measure() {
 
     let delay = proxy::calibrate(&server, ROUND_TRIP).expect("the proxy works");
     let proxy = proxy::start(&server, delay);
-    let dashboard = Dashboard::start(&format!("redis://127.0.0.1:{}", proxy.address.port()));
+    let dashboard = Dashboard::start(&format!("redis://127.0.0.1:{}?ephemeral=true", proxy.address.port()));
     let title = format!("{} finished groups, {ROUND_TRIP:?} away (ms)", number(finished.into()));
     report::header(&[&title, "median of 5", "first", "slowest"]);
     for (label, path) in [("overview", "/"), ("metrics", "/metrics")] {

@@ -346,7 +346,7 @@ impl Trial {
             Vec::from_iter(electors.iter().map(|it| it.wait_for_leadership(STAGE_LIMIT).expect("it leads")));
         let proxy = delay.map(|delay| proxy::start(&self.server, delay));
         let url = format!(
-            "redis://127.0.0.1:{}",
+            "redis://127.0.0.1:{}?ephemeral=true",
             proxy.as_ref().map_or(self.server.port(), |it| it.address.port())
         );
         let before = megabytes("used_memory");

@@ -115,7 +115,7 @@ fn urgent_behind_bulk(server: &Server) {
     server.command(&["FLUSHALL"]);
     fill(server, "bench:bulk", scaled(1_300_000));
     let ((began, starts), urgent) = (crossbeam_channel::unbounded(), Task::new("urgent").queue("urgent"));
-    let builder = three_queues(TaskRunner::builder(server.url(), "bench")).strict_priority();
+    let builder = three_queues(TaskRunner::builder(server.plain_url(), "bench")).strict_priority();
     let builder = builder.task("nop", |_: &Context, _: serde::de::IgnoredAny| Ok::<(), String>(()));
     let runner = builder.task(&urgent, move |_, ()| began.send(Instant::now())).start().expect("it starts");
     let mut waits = Vec::new();
@@ -169,7 +169,7 @@ fn run(server: &Server, (program, kind, tasks): Trial<'_>) -> Figures {
     let proxy = (kind == "pickup-remote").then(|| proxy::start(server, Duration::from_micros(500)));
     let url = proxy
         .as_ref()
-        .map_or_else(|| server.url(), |proxy| format!("redis://127.0.0.1:{}", proxy.address.port()));
+        .map_or_else(|| server.plain_url(), |proxy| format!("redis://127.0.0.1:{}", proxy.address.port()));
     let printed = output(Command::new(program).args(["trial", kind, &url, &tasks.to_string()]));
     let figures: Vec<f64> = printed.split(' ').map(|figure| figure.parse().expect("a number")).collect();
     [figures[0], figures[1], per_task, figures[2]]

@@ -16,9 +16,7 @@ mod status;
 mod strictness;
 mod term;
 
-pub(crate) use answer::{
-    Answer, HeldLease, JobAnswer, NO_EXPIRY_ADVICE, PARKED_PREFIX, ScriptReply, StrictHolder,
-};
+pub(crate) use answer::{Answer, HeldLease, JobAnswer, NO_EXPIRY_ADVICE, PARKED_PREFIX, ScriptReply};
 pub(crate) use error::UnfinishedJob;
 pub use error::{Error, ErrorKind, Operation, WorkResult};
 pub use event::{Demotion, Reason};

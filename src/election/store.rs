@@ -7,6 +7,7 @@ pub(crate) mod handover;
 mod kept;
 pub(crate) mod membership;
 mod memory;
+pub(crate) mod primary;
 pub(crate) mod record;
 mod redis;
 mod source;

@@ -244,6 +244,12 @@ impl Endpoint {
         }
     }
 
+    /// Whether a majority of the Sentinels decides which server is the primary. `None` without Sentinels.
+    pub(crate) fn has_sentinel_majority(&self) -> Option<bool> {
+        let Topology::Sentinel(sentinels) = &self.topology else { return None };
+        Some(sentinels.servers.len() >= primary::proof::FEWEST_FOR_MAJORITY)
+    }
+
     /// Whether keys are spread over several servers.
     pub(crate) fn is_cluster(&self) -> bool {
         matches!(self.topology, Topology::Cluster(_))

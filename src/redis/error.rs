@@ -133,6 +133,11 @@ impl CallError {
         self.unreachable_key.as_deref()
     }
 
+    /// Whether the server has refused the command, and will until somebody changes a setting.
+    pub(crate) fn is_refused_for_good(&self) -> bool {
+        self.outcome() == Outcome::Refused && self.class() == ErrorClass::Permanent
+    }
+
     /// Whether the server refused the user or the password. Other servers would do the same, and trying them can lock the
     /// user out.
     pub(super) fn is_login_refused(&self) -> bool {

@@ -79,6 +79,16 @@ link_package() {
     done >>"$package/Cargo.toml"
 }
 
+# Prints the path of a server that seems to have run for a week.
+old_server() {
+    local server
+    server=$(tests/servers.sh)
+    rustc --edition 2024 --crate-type cdylib -O -o "$package/old_server.so" tests/compat/old_server.rs
+    printf '#!/usr/bin/env bash\nLD_PRELOAD=%q exec %q "$@"\n' "$package/old_server.so" "$(command -v "$server")" >"$package/redis-server"
+    chmod +x "$package/redis-server"
+    echo "$package/redis-server"
+}
+
 run() {
     cargo test --manifest-path "$package/Cargo.toml" --target-dir "$target" --test "$1-$commit" -- \
         --include-ignored "${@:2}"
@@ -146,7 +156,7 @@ complain() {
 check_steps
 cmp -s <(listed skip) "$package/left-out" || unpack_release
 link_package
-REDIS_SERVER=$(tests/servers.sh)
+REDIS_SERVER=$(old_server)
 export REDIS_SERVER PATH=$PATH:$PWD/target/servers
 host=$(rustc --print host-tuple | tr a-z- A-Z_)
 export "CARGO_TARGET_${host}_RUNNER=timeout --foreground --verbose --kill-after 10 30m"

@@ -8,7 +8,7 @@ use std::time::Duration;
 use super::chance::{Random, Seed};
 use super::instance::Instance;
 use super::plan::{Conditions, Nanos, Plan};
-use super::server::{Ask, Server};
+use super::server::{Ask, Server, ServerAge};
 use super::world::run;
 use crate::base::Instant;
 use crate::election::model::{
@@ -133,15 +133,21 @@ pub(super) enum Bug {
     // A server that loses data.
     /// A record from before a restart or a failover counts as complete.
     NewServerTrusted,
-    /// So does one that lacks a term which the caller has seen.
-    SeenTermIgnored,
+    /// A missing record counts as a new group on a server that has just started or was promoted.
+    YoungServerTrusted,
+    /// So it does after a flush or an eviction.
+    FlushIgnored,
+    /// A lease counts on a server that the Sentinels no longer name.
+    OldPrimaryTrusted,
+    /// A deadline counts from the renewal, although the Sentinels last named its server before that.
+    DeadlineIgnoresProof,
 
     // What strict mode adds.
     /// A win counts that too few replicas have acknowledged.
     UnacknowledgedWinCounts,
     /// A renewal counts that too few replicas have acknowledged.
     UnacknowledgedRenewalCounts,
-    /// A hold counts that too few replicas have acknowledged.
+    /// An attempt confirms a data set although too few replicas have acknowledged it.
     UnacknowledgedHoldCounts,
     /// The primary counts as one of the replicas that must acknowledge.
     PrimaryCountsAsReplica,
@@ -149,11 +155,11 @@ pub(super) enum Bug {
     UnknownDataSetTrusted,
     /// A lease that was deleted before its end can be won at once.
     EarlyLossIsAWin,
-    /// The hold of an unknown data set lasts only for the ttl of whoever began it.
+    /// The lease is parked only for the ttl of whoever tries to win it.
     HoldLastsForOwnTtl,
-    /// The hold counts from its beginning, not from its acknowledgement.
+    /// Confirming a data set does not park the lease again.
     HoldNotRestarted,
-    /// A data set counts as known as soon as a hold has begun in it.
+    /// A data set counts as known after the first attempt in it.
     HoldMakesDataSetKnown,
     /// A data set counts as known after the first renewal in it.
     FirstRenewalMakesDataSetKnown,
@@ -315,7 +321,7 @@ impl Bug {
                 LeaseScript::Renew { .. },
                 answer @ (Answer::Held(_) | Answer::Vacant),
             ) => {
-                *answer = Answer::Renewed { left: ttl, resign: false };
+                *answer = Answer::Renewed { left: ttl, resign: false, proved_at: None };
             }
             (Self::VolunteerIgnored, LeaseScript::Job(JobScript::SeekVolunteer { .. }), answer) => {
                 *answer = Answer::Recorded;
@@ -336,18 +342,12 @@ impl Bug {
                     (term.token, *token) = (last.token, last.token);
                 }
             }
-            (Self::HoldNotRestarted, LeaseScript::FollowUp(FollowUpScript::ConfirmParked { .. }), _)
-            | (Self::RenewalRecordsNoEnd, LeaseScript::Renew { .. }, _) => {
+            (Self::HoldNotRestarted, LeaseScript::FollowUp(FollowUpScript::ConfirmDataSet { .. }), _) => {
+                server.keys.lost_at = before.lost_at;
+            }
+            (Self::RenewalRecordsNoEnd, LeaseScript::Renew { .. }, _) => {
                 if let (Some(before), Some(term)) = (before.term, term) {
                     term.until = before.until;
-                }
-                if let (
-                    Some(before),
-                    Some(lease),
-                    LeaseScript::FollowUp(FollowUpScript::ConfirmParked { .. }),
-                ) = (before.lease, lease, &call.script)
-                {
-                    lease.expires = before.expires;
                 }
             }
             (Self::HoldMakesDataSetKnown, LeaseScript::Acquire { .. }, Answer::Held(holding))
@@ -396,23 +396,25 @@ impl Bug {
             (Self::UnknownDataSetTrusted, LeaseScript::Acquire { .. }) if call.strict.is_some() => {
                 term.get_or_insert_default().data_set = here;
             }
-            (Self::NewServerTrusted, _) => server.keys.server = here,
-            (Self::SeenTermIgnored, LeaseScript::Acquire { floor, .. }) => {
-                server.keys.floor = server.keys.floor.max(Some(*floor));
+            (Self::NewServerTrusted, _) => server.keys.server = Some(server.id.clone()),
+            (Self::YoungServerTrusted, _) if server.keys.server.is_none() => {
+                server.age = ServerAge::Fixed(Duration::MAX)
             }
+            (Self::FlushIgnored, _) => server.has_dropped_keys = false,
             (Self::EarlyLossIsAWin, LeaseScript::Acquire { .. }) if lease.is_none() => {
                 term.iter_mut().for_each(|term| term.until = None);
             }
-            (
-                Self::HoldLastsForOwnTtl,
-                LeaseScript::Acquire { .. } | LeaseScript::FollowUp(FollowUpScript::ConfirmParked { .. }),
-            ) => {
+            (Self::HoldLastsForOwnTtl, LeaseScript::Acquire { seen_ttl, .. }) => {
+                *seen_ttl = ttl;
+                term.iter_mut().for_each(|term| term.ttl = ttl);
                 call.strict.iter_mut().for_each(|strict| strict.longest = ttl);
                 let known = term.as_mut().and_then(|term| term.strict.as_mut());
                 known.into_iter().for_each(|known| known.longest = ttl);
             }
-            (Self::FirstRenewalMakesDataSetKnown, LeaseScript::Renew { data_set, .. }) => {
-                *data_set = here;
+            (Self::FirstRenewalMakesDataSetKnown, LeaseScript::Renew { .. }) => {
+                term.get_or_insert_default().data_set = here;
+                server.keys.server = Some(server.id.clone());
+                server.keys.lost_at = None;
             }
             _ => {}
         }
@@ -523,7 +525,15 @@ fn every_planted_bug_of_lockouts_and_fences_breaks_its_promise() {
 /// Promise 1 holds with default options, whatever the primary loses.
 #[test]
 fn every_planted_bug_about_lost_data_lets_two_lead() {
-    for bug in [Bug::EarlyLossIsAWin, Bug::RenewalRecordsNoEnd, Bug::NewServerTrusted, Bug::SeenTermIgnored] {
+    for bug in [
+        Bug::EarlyLossIsAWin,
+        Bug::RenewalRecordsNoEnd,
+        Bug::NewServerTrusted,
+        Bug::YoungServerTrusted,
+        Bug::FlushIgnored,
+        Bug::OldPrimaryTrusted,
+        Bug::DeadlineIgnoresProof,
+    ] {
         find(bug, Conditions::Loss, "is promoted while");
     }
 }

@@ -150,13 +150,6 @@ impl Checker {
         self.vacant_since = None;
     }
 
-    /// An instance that has seen no term wins on a server that has lost the whole record. That looks like a new group.
-    pub(super) fn won_as_new_group(&mut self) {
-        if self.conditions == Conditions::Loss && self.figures.promotions > 0 {
-            self.exact = false;
-        }
-    }
-
     /// The lease of a term has ended, and its instance still leads for `outlives`.
     ///
     /// Promise 1 allows no such time. Where Redis loses data, it must be shorter than ttl.

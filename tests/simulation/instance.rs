@@ -7,7 +7,7 @@ use super::plan::{Nanos, PacketFaults, Settings};
 use crate::base::Instant;
 use crate::election::model::{Action, Group, InstanceId, LeaseOperation, LeaseScript, Reason};
 use crate::election::rules::machine::{Input, Machine};
-use crate::election::store::strict::{Evaluation, StrictState};
+use crate::election::store::strict::Evaluation;
 
 /// One instance. Each of its lives is a new process with a new id.
 #[derive(Debug)]
@@ -33,8 +33,6 @@ pub(super) struct Instance {
     /// Whether its status names this instance as the leader.
     pub(super) names_itself: bool,
     pub(super) request: Option<Request>,
-    /// The strict-mode state of its session.
-    pub(super) strict_state: StrictState,
     /// The conclusion from a request's answer, while a second request that follows from it is under way.
     pub(super) concluded: Option<Evaluation>,
     /// The server that it takes for the primary.
@@ -187,7 +185,6 @@ impl Instance {
             last_event: LastEvent::Nothing,
             names_itself: false,
             request: None,
-            strict_state: StrictState::default(),
             concluded: None,
             view: 0,
             asks: 0,

@@ -7,7 +7,7 @@ use servers::{Admin, Reply, Server, wait_until};
 
 use super::chance::Seed;
 use super::plan::{Nanos, nanos};
-use super::server::{Ask, GoAsk, Server as Model};
+use super::server::{Ask, GoAsk, Server as Model, ServerAge};
 use super::{number, seed};
 use crate::base::Instant;
 use crate::election::model::{
@@ -17,7 +17,7 @@ use crate::election::model::{
 use crate::election::rules::succession::SHORT_TERM;
 use crate::election::store::sealed::Open;
 use crate::election::store::standbys::{StandbyEntry, slot_fields};
-use crate::election::store::strict::StrictState;
+use crate::election::store::strict;
 use crate::election::store::{GroupKeys, Lease, PLANTED_BUG, RedisStore, Session, StoredTerm};
 use crate::redis::{CallError, Deadline, ErrorClass};
 
@@ -51,42 +51,37 @@ struct Pair<'a> {
     session: Box<dyn Session>,
     group: Group,
     model: Model,
-    /// The strict-mode state of the model's session.
-    strict_state: StrictState,
     /// The time of both clocks, which only the test moves.
     now: Nanos,
 }
 
-/// Makes the scripts read the time from a key, so that succession is the same on both sides. The model has no uptime.
+/// Makes the scripts read the time, the uptime and the number of flushes from a key, so that they are the same on both sides.
 const TEST_CLOCK: &str = "local real = redis
     local function call(name, ...)
       if name == 'TIME' then return {0, real.call('HGET', 'clock', 'micros')} end
       return real.call(name, ...)
     end
     local function try(name, ...)
+      if name == 'TIME' then return call(name) end
       local reply = real.pcall(name, ...)
       if name ~= 'INFO' then return reply end
-      return (reply:gsub('uptime_in_seconds', 'unknown'))
+      local uptime, flushes = unpack(real.call('HMGET', 'clock', 'uptime', 'flushes'))
+      return reply:gsub('uptime_in_seconds:%d+', 'uptime_in_seconds:' .. uptime) .. 'cmdstat_flushdb:calls=' .. flushes
     end
     local redis = {call = call, pcall = try, error_reply = real.error_reply, sha1hex = real.sha1hex}
     ";
 
 impl<'a> Pair<'a> {
     fn new(server: &Server, admin: &'a mut Admin, name: &str) -> Self {
-        let store = RedisStore::open(&server.url()).expect("a good URL");
+        let store = RedisStore::open(&server.plain_url()).expect("a good URL");
         let session = store.open().expect("the system has descriptors left");
         let mut model = Model::new();
         let info = admin.command(&["INFO", "replication"]);
         let lineage = info.text().lines().find_map(|line| line.strip_prefix("master_replid:"));
         model.lineage = DataSetId::from(lineage.expect("the server tells it").trim());
-        let mut pair = Self {
-            admin,
-            session,
-            group: Group::new(name).expect("a good name"),
-            model,
-            strict_state: StrictState::default(),
-            now: 0,
-        };
+        model.id = model.lineage.clone();
+        model.age = ServerAge::Fixed(100 * TTL);
+        let mut pair = Self { admin, session, group: Group::new(name).expect("a good name"), model, now: 0 };
         pair.advance(Duration::ZERO);
         pair
     }
@@ -95,7 +90,14 @@ impl<'a> Pair<'a> {
     fn advance(&mut self, by: Duration) {
         self.now += nanos(by);
         self.model.expire(self.now);
-        self.admin.command(&["HSET", "clock", "micros", &self.model.time(self.now).as_micros().to_string()]);
+        let ServerAge::Fixed(age) = self.model.age else { unreachable!("it never restarts") };
+        let [micros, uptime, flushes] = [
+            self.model.time(self.now).as_micros(),
+            (age.as_secs() + 1).into(),
+            self.model.has_dropped_keys.into(),
+        ]
+        .map(|number| number.to_string());
+        self.admin.command(&["HSET", "clock", "micros", &micros, "uptime", &uptime, "flushes", &flushes]);
         let left = self.admin.command(&["PTTL", self.group.lease()]).int();
         if left >= 0 {
             self.admin.command(&["PEXPIRE", self.group.lease(), &(left - by.as_millis() as i64).to_string()]);
@@ -118,19 +120,19 @@ impl<'a> Pair<'a> {
         PLANTED_BUG.set(format!("{bug}{TEST_CLOCK}"));
         let real = self.session.execute_one(operation.clone(), &budget);
         PLANTED_BUG.set(bug);
-        let (now, time) = (self.now, Instant::now());
+        let now = self.now;
         let acknowledged: u32 = self.model.replicas;
         let call =
             |operation: &LeaseOperation| self.model.execute(now, id, ttl, &Ask::Ours(operation.clone()));
-        let model = self.strict_state.execute(&operation, acknowledged, time, call);
+        let model = strict::execute(&operation, acknowledged, call);
         let model = model.map(|answer| if answer == Answer::HandedOver { Answer::Released } else { answer });
         let same = match (&real, &model) {
             (
-                Ok(Answer::Renewed { left: a, resign: real }),
-                Ok(Answer::Renewed { left: b, resign: model }),
+                Ok(Answer::Renewed { left: a, resign: real, .. }),
+                Ok(Answer::Renewed { left: b, resign: model, .. }),
             ) => real == model && near(Some(*a), Some(*b)),
             (Ok(Answer::Held(a)), Ok(Answer::Held(b))) => {
-                (&a.holder, a.token, a.strict) == (&b.holder, b.token, b.strict)
+                (&a.holder, a.token, a.ttl, a.strict) == (&b.holder, b.token, b.ttl, b.strict)
                     && near(a.remaining, b.remaining)
             }
             (Ok(a), Ok(b)) => a == b,
@@ -184,9 +186,22 @@ impl<'a> Pair<'a> {
             }
             _ => None,
         };
-        const FIELDS: [&str; 14] = [
-            "token", "holder", "attempt", "ttl", "lineage", "until", "replicas", "longest", "resign",
-            "counted", "missing", "floor", "server", "lost_at",
+        const FIELDS: [&str; 15] = [
+            "token",
+            "holder",
+            "attempt",
+            "ttl",
+            "lineage",
+            "until",
+            "replicas",
+            "longest",
+            "resign",
+            "counted",
+            "missing",
+            "floor",
+            "server",
+            "lost_at",
+            "acknowledged",
         ];
         let command = [&["HMGET", self.group.term()], &FIELDS[..]].concat();
         let fields: Vec<_> = self
@@ -201,12 +216,17 @@ impl<'a> Pair<'a> {
             .collect();
         let number = |field: usize| fields[field].as_ref().map(|text| text.parse().expect("a number"));
         let millis = |field| number(field).map(Duration::from_millis);
-        let term = (fields[0].is_some() || fields[1].is_some()).then(|| StoredTerm {
+        let term = Some(StoredTerm {
             token: number(0).unwrap_or(0),
             holder: fields[1].as_deref().unwrap_or_default().into(),
             attempt: number(2).unwrap_or(0),
             ttl: millis(3).unwrap_or_default(),
-            data_set: fields[4].as_deref().map(DataSetId::from),
+            // The model has no full syncs.
+            data_set: fields[14]
+                .as_deref()
+                .or(fields[4].as_deref())
+                .and_then(|id| id.split(':').next())
+                .map(DataSetId::from),
             until: millis(5),
             strict: number(6)
                 .zip(millis(7))
@@ -238,6 +258,7 @@ impl<'a> Pair<'a> {
 
     fn check_keys(&mut self) {
         let (real, mut model) = (self.real_keys(), self.model.keys.clone());
+        model.term.get_or_insert_default();
         let modelled = std::mem::take(&mut model.standbys).fields(Duration::ZERO).collect();
         assert_eq!(
             standbys(&self.real_fields()),
@@ -307,6 +328,8 @@ impl<'a> Pair<'a> {
                     self.admin.command(&[
                         "HSET",
                         self.group.term(),
+                        "acknowledged",
+                        "elsewhere",
                         "lineage",
                         "elsewhere",
                         "server",
@@ -327,6 +350,13 @@ impl<'a> Pair<'a> {
                     *until += SET_BACK;
                     self.admin.command(&["HINCRBY", term, "until", &SET_BACK.as_millis().to_string()]);
                 }
+            }
+            9 => {
+                // The server is old, young or flushed.
+                let (age, has_dropped_keys) = [(100 * TTL, false), (TTL / 4, false), (100 * TTL, true)]
+                    [self.now as usize / 1_000_000 % 3];
+                self.model.age = ServerAge::Fixed(age);
+                self.model.has_dropped_keys = has_dropped_keys;
             }
             8 => {
                 self.admin.command(&["HSET", term, "runs", "1"]);
@@ -410,7 +440,7 @@ fn the_model_of_the_scripts_does_what_the_scripts_do() {
             let who = *dice.pick(&[winner, winner, 0, 1, 2]);
             let token = tokens[tokens.len() - 1 - dice.below(3.min(tokens.len() as u64)) as usize / 2];
             let (mut ttl, mut strict) = (TTL, !is_orderly && dice.below(3) > 0);
-            let (mut replicas, mut longest) = (0, TTL);
+            let (mut replicas, longest) = (0, *dice.pick(&[TTL, TTL, 3 * TTL]));
             let action = match dice.below(18) {
                 0..5 => {
                     // Sometimes a later attempt has overtaken this one, or no replica acknowledges it.
@@ -430,12 +460,11 @@ fn the_model_of_the_scripts_does_what_the_scripts_do() {
                         wait: WAIT,
                         rank,
                         after_outage: dice.below(3) == 0,
+                        seen_ttl: *dice.pick(&[Duration::ZERO, Duration::ZERO, 2 * TTL]),
                     }
                 }
                 5..9 => {
-                    // With a longest ttl of zero, the renewal before this one makes the data set known.
-                    longest = *dice.pick(&[Duration::ZERO, TTL]);
-                    if is_orderly || strict || dice.below(2) == 0 {
+                    if is_orderly || dice.below(2) == 0 {
                         Action::Renew { token }.into()
                     } else {
                         attempts[who] += 1;
@@ -464,7 +493,7 @@ fn the_model_of_the_scripts_does_what_the_scripts_do() {
                     continue;
                 }
                 _ => {
-                    pair.meddle(*dice.pick(&[0, 0, 0, 0, 1, 1, 2, 2, 2, 3, 4, 5, 5, 6, 6, 7]));
+                    pair.meddle(*dice.pick(&[0, 0, 0, 0, 1, 1, 1, 2, 2, 2, 3, 4, 5, 5, 6, 6, 7, 9, 9]));
                     continue;
                 }
             };
@@ -478,10 +507,15 @@ fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 }
                 Ok(Answer::Renewed { left: Duration::ZERO, .. }) => 11,
                 Ok(Answer::Renewed { .. }) => 1,
-                Ok(Answer::Held(holding)) if holding.is_lost() => 12,
+                Ok(Answer::Held(holding)) if holding.is_lost() => {
+                    if strict.is_some() {
+                        3
+                    } else {
+                        12
+                    }
+                }
                 Ok(Answer::Released) => 2,
                 Ok(Answer::Held(holding)) if holding.holder.as_str() == "hold/" => 8,
-                Ok(Answer::Held(holding)) if holding.is_parked() => 3,
                 Ok(Answer::Held(_) | Answer::Vacant) => 4,
                 Ok(Answer::Outdated) => 5,
                 Ok(Answer::Recorded) => 9,
@@ -541,6 +575,7 @@ fn the_model_finds_volunteers_as_the_scripts_do() {
                 wait: WAIT,
                 rank: Rank::DEFAULT,
                 after_outage: false,
+                seen_ttl: Duration::ZERO,
             },
         };
         let is_acquire = matches!(action, LeaseScript::Acquire { .. });
@@ -577,7 +612,14 @@ fn the_model_counts_replicas_as_the_scripts_do() {
     let mut attempt: u64 = 0;
     let mut acquire = || {
         attempt += 1;
-        Action::Acquire { attempt, floor: 0, wait: WAIT, rank: Rank::DEFAULT, after_outage: false }
+        Action::Acquire {
+            attempt,
+            floor: 0,
+            wait: WAIT,
+            rank: Rank::DEFAULT,
+            after_outage: false,
+            seen_ttl: Duration::ZERO,
+        }
     };
     pair.act(manner(2), acquire()).expect("it parks the lease");
     pair.check_keys();
@@ -600,51 +642,6 @@ fn the_model_counts_replicas_as_the_scripts_do() {
             }
         }
     }
-}
-
-#[test]
-#[ignore = "needs a server"]
-fn a_lease_that_is_parked_after_a_withdrawn_win_reads_as_parked() {
-    let server = Server::start();
-    let mut admin = server.admin();
-    let mut pair = Pair::new(&server, &mut admin, "withdrawn");
-    let id = InstanceId::from("a");
-    let manner = |ttl, replicas| Manner {
-        id: &id,
-        ttl,
-        ending: "stopped",
-        strict: Some(Strictness { replicas, longest: TTL }),
-    };
-    let acquire =
-        |attempt| Action::Acquire { attempt, floor: 0, wait: WAIT, rank: Rank::DEFAULT, after_outage: false };
-    let (expire_lease, change_data_set) = (2, 5);
-
-    pair.act(manner(TTL, 0), acquire(1)).expect("it parks the lease");
-    pair.meddle(expire_lease);
-    pair.act(manner(SHORT, 1), acquire(2)).expect_err("no replica acknowledges the win");
-    pair.meddle(change_data_set);
-    pair.act(manner(TTL, 0), acquire(3)).expect("it parks the lease again");
-
-    let answer = pair.act(manner(TTL, 0), Action::Look);
-    assert!(matches!(&answer, Ok(Answer::Held(lease)) if lease.holder.as_str() == "hold/a"), "{answer:?}");
-}
-
-#[test]
-#[ignore = "needs a server"]
-fn an_unconfirmed_parked_lease_is_parked_again_for_the_rest_of_its_time() {
-    let server = Server::start();
-    let mut admin = server.admin();
-    let mut pair = Pair::new(&server, &mut admin, "unconfirmed");
-    let strict = Some(Strictness { replicas: 1, longest: TTL });
-    let manner = Manner { id: &"a".into(), ttl: SHORT, ending: "stopped", strict };
-    for attempt in [1, 2] {
-        let acquire =
-            Action::Acquire { attempt, floor: 0, wait: WAIT, rank: Rank::DEFAULT, after_outage: false };
-        pair.act(manner, acquire).expect_err("no replica acknowledges the parked lease");
-        pair.advance(TTL / 4);
-    }
-    let answer = pair.send("b", Action::Look);
-    assert!(matches!(&answer, Answer::Held(lease) if near(lease.remaining, Some(TTL / 2))), "{answer:?}");
 }
 
 #[test]
@@ -684,7 +681,17 @@ impl Pair<'_> {
     /// Returns the token if this attempt wins.
     fn acquire(&mut self, id: &str, priority: i64) -> Option<u64> {
         let rank = Rank::new(0, priority);
-        match self.send(id, Action::Acquire { attempt: 1, floor: 0, wait: WAIT, rank, after_outage: false }) {
+        match self.send(
+            id,
+            Action::Acquire {
+                attempt: 1,
+                floor: 0,
+                wait: WAIT,
+                rank,
+                after_outage: false,
+                seen_ttl: Duration::ZERO,
+            },
+        ) {
             Answer::Won { token, .. } => Some(token),
             _ => None,
         }

@@ -27,6 +27,8 @@ pub(super) struct Plan {
     pub(super) go: bool,
     /// How many replicas the primary has.
     pub(super) replicas: usize,
+    /// Whether the instances use Sentinels, which prove that a server is the primary.
+    pub(super) has_sentinels: bool,
     /// How far each server's clock is ahead. Empty if they agree.
     pub(super) clocks: Vec<Nanos>,
     pub(super) faults: Vec<Fault>,
@@ -51,8 +53,8 @@ pub(super) enum Conditions {
     /// Everything that the promises cover, and lost data after failovers, restarts and deletions. In strict mode there must
     /// still be one leader.
     Failover,
-    /// Default options, while a single primary loses data: in restarts with and without a snapshot, flushes, evictions, and
-    /// failovers to a replica that lags. There must still be one leader.
+    /// Default options, while the primary loses data: in restarts with and without a snapshot, flushes, evictions, and failovers
+    /// to a replica that lags. Under Sentinel there are also partitions, and old primaries. There must still be one leader.
     Loss,
 }
 
@@ -146,7 +148,7 @@ pub(super) enum FaultKind {
     LoseData,
     /// The lease key is deleted.
     DeleteLease,
-    /// The term key is deleted.
+    /// The term key is evicted.
     DeleteTerm,
     /// Somebody else writes the lease key, with an expiry at the end.
     Overwrite,
@@ -253,6 +255,7 @@ impl Plan {
             .collect();
         let go = matches!(conditions, Conditions::Within | Conditions::Outside) && dice.below(4) == 0;
         let span = (0..instances.len()).map(|who| longest(&instances[who].timing)).max().unwrap_or(0);
+        let has_sentinels = conditions == Conditions::Loss && replicas > 0 && dice.below(2) == 0;
         let mut faults = Vec::new();
         let (mut at, strikes) = (0, 10 + dice.below(50));
         for _ in 0..strikes {
@@ -263,7 +266,10 @@ impl Plan {
             };
             let fault = match conditions {
                 Conditions::Failover if dice.below(2) == 0 => draw_loss(dice, &instances, replicas),
-                Conditions::Loss if dice.below(3) == 0 => {
+                Conditions::Loss if has_sentinels && dice.below(3) == 0 => {
+                    draw_loss(dice, &instances, replicas)
+                }
+                Conditions::Loss if !has_sentinels && dice.below(3) == 0 => {
                     // Two failovers at once would bring an old primary back.
                     let is_failover = |fault: &&Fault| matches!(fault.kind, FaultKind::Failover { .. });
                     let may_fail_over = faults.iter().filter(is_failover).all(|it| it.at + it.lasts < at);
@@ -274,7 +280,8 @@ impl Plan {
             let (kind, lasts) = fault;
             faults.push(Fault { at, lasts, kind });
         }
-        let mut plan: Self = Self { seed, conditions, instances, go, replicas, faults, ..Self::default() };
+        let mut plan: Self =
+            Self { seed, conditions, instances, go, replicas, has_sentinels, faults, ..Self::default() };
         if is_strict && replicas > 0 && dice.below(2) == 0 {
             plan.add_maintenance(dice, span);
         } else if is_strict {
@@ -473,8 +480,11 @@ impl Plan {
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, conditions, go, replicas, .. } = self;
-        writeln!(f, "seed {seed}, {conditions:?}, go: {go}, replicas: {replicas}")?;
+        let Self { seed, conditions, go, replicas, has_sentinels, .. } = self;
+        writeln!(
+            f,
+            "seed {seed}, {conditions:?}, go: {go}, replicas: {replicas}, Sentinels: {has_sentinels}"
+        )?;
         writeln!(f, "  clocks ahead: {:?} ns, final lockout: {:?}", self.clocks, self.final_lockout)?;
         writeln!(f, "  check their token: {:04b}", self.checks_token)?;
         for (who, it) in self.instances.iter().enumerate() {

@@ -1,7 +1,9 @@
 //! The servers of a world: the primary and its replicas.
 
+use std::time::Duration;
+
 use super::plan::{Nanos, Sides};
-use super::server::Server;
+use super::server::{Server, ServerAge};
 use crate::election::model::DataSetId;
 use crate::election::store::GroupKeys;
 
@@ -72,7 +74,7 @@ impl Servers {
         let mut servers =
             Self { nodes, primary: 0, lineages: 0, epoch: 0, cuts: Vec::new(), untold: Vec::new(), memory };
         for number in 0..=replicas + spares {
-            servers.renew_lineage(number);
+            servers.renew_id(number, ServerAge::Fixed(Duration::MAX));
             servers.nodes[number].server.is_replica = number > 0;
         }
         servers
@@ -88,11 +90,22 @@ impl Servers {
         self.nodes[node].server.lineage = DataSetId::from(&*format!("set-{}", self.lineages));
     }
 
+    /// Gives the server and its data set a new id.
+    pub(super) fn renew_id(&mut self, node: usize, age: ServerAge) {
+        self.renew_lineage(node);
+        let server = &mut self.nodes[node].server;
+        server.id = server.lineage.clone();
+        server.age = age;
+        server.has_dropped_keys = false;
+    }
+
     /// Makes a replica the primary.
-    pub(super) fn promote(&mut self, node: usize) {
+    pub(super) fn promote(&mut self, node: usize, now: Nanos) {
+        self.primary().replaced_at = Some(now);
         self.epoch += 1;
         self.primary = node;
-        self.renew_lineage(node);
+        // A server does not tell when it was promoted.
+        self.renew_id(node, ServerAge::Fixed(Duration::ZERO));
         let epoch = self.epoch;
         let it = &mut self.nodes[node];
         (it.follows, it.epoch, it.offset, it.is_idle) = (None, epoch, 0, false);

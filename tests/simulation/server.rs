@@ -24,6 +24,11 @@ pub(super) struct Server {
     pub(super) boot: u64,
     pub(super) refuses: Option<ErrorClass>,
     wall: Nanos,
+    pub(super) id: DataSetId,
+    pub(super) age: ServerAge,
+    pub(super) has_dropped_keys: bool,
+    /// When a failover last replaced it as the primary.
+    pub(super) replaced_at: Option<Nanos>,
     /// Which data set it has.
     pub(super) lineage: DataSetId,
     /// How many replicas it lists.
@@ -32,6 +37,13 @@ pub(super) struct Server {
     pub(super) is_replica: bool,
     /// The successors that the last request has named, each with a token.
     pub(super) named: RefCell<Vec<(InstanceId, u64)>>,
+}
+
+/// For how long a server can tell that it has had its id.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ServerAge {
+    Fixed(Duration),
+    Since(Nanos),
 }
 
 /// Who has the lease, and the token if the holder keeps one.
@@ -66,6 +78,10 @@ impl Server {
             boot: 0,
             refuses: None,
             wall: BEGIN,
+            id: DataSetId::default(),
+            age: ServerAge::Fixed(Duration::MAX),
+            has_dropped_keys: false,
+            replaced_at: None,
             lineage: DataSetId::default(),
             replicas: 0,
             is_replica: false,
@@ -136,6 +152,12 @@ impl Server {
                 let state = ServerState {
                     now: time,
                     time_us,
+                    id: &self.id,
+                    age: match self.age {
+                        ServerAge::Fixed(age) => age,
+                        ServerAge::Since(start) => Duration::from_millis((now - start) / MS),
+                    },
+                    has_dropped_keys: self.has_dropped_keys,
                     data_set: &self.lineage,
                     replicas: self.replicas,
                     wake: Some(&wake),

@@ -139,24 +139,12 @@ fn a_hold_counts_from_its_acknowledgement() {
     two_lead_only_with(Bug::HoldNotRestarted, faults, within, 1);
 }
 
-/// All data is lost, and then the hold is deleted, too, before the leader notices anything.
-#[test]
-fn a_deleted_hold_is_waited_out() {
-    let faults = vec![
-        fault(2100, 0, FaultKind::Flush),
-        fault(2110, 10, FaultKind::Deaf(1)),
-        fault(2300, 0, FaultKind::DeleteLease),
-        fault(2310, 10, FaultKind::Deaf(2)),
-    ];
-    two_lead_only_with(Bug::EarlyLossIsAWin, faults, Vec::new(), 1);
-}
-
 /// The lease is deleted. The leader's renewal finds that out, but the answer does not reach the leader in time.
 #[test]
 fn the_promised_time_is_kept_if_the_leader_does_not_learn_of_its_loss() {
     let faults = vec![
         fault(2010, 0, FaultKind::DeleteLease),
-        fault(2490, 300, FaultKind::HoleIn(0)),
+        fault(2490, 3000, FaultKind::HoleIn(0)),
         fault(2520, 10, FaultKind::Deaf(1)),
     ];
     two_lead_only_with(Bug::RenewalRecordsNoEnd, faults, Vec::new(), 1);
@@ -202,25 +190,6 @@ fn a_win_that_was_withdrawn_ends_no_term() {
 
     let broken = run(&world(faults, Some(Bug::UnconfirmedWinIsFloor)), &mut chances, false).broken;
     assert!(broken.as_ref().is_some_and(|it| it.contains("resigns without a second leader")), "{broken:?}");
-}
-
-/// Instance 0 wins and dies without the reply. The new primary's clock is behind, so the lease lasts longer there, and
-/// the standbys take that for a renewal. Then the term key is deleted. Instance 0 restarts without its token, and wins
-/// first because of its priority. Its new token is smaller, so the standbys have it resign once.
-#[test]
-fn a_lease_that_a_failover_prolongs_can_make_a_later_leader_resign() {
-    let faults = vec![
-        fault(900, 200, FaultKind::HoleIn(0)),
-        fault(1050, 1750, FaultKind::Crash(0)),
-        fault(1400, 50, FaultKind::Failover { to: 0, old: OldPrimary::Gone, cut: None }),
-        fault(2600, 0, FaultKind::DeleteTerm),
-    ];
-    let mut plan = Plan { clocks: vec![60 * TTL, 0, 0], ..world(faults, None) };
-    plan.instances[0].priority = 1;
-
-    let result = run(&plan, &mut Scripted { within: Vec::new(), reaction: MS }, true);
-    assert_eq!(result.broken, None, "\n{}", result.trace.join("\n"));
-    assert_eq!(result.figures.resignations, 1, "\n{}", result.trace.join("\n"));
 }
 
 /// Instance 0 has stepped down long ago, and is stopped while it wins again. No term begins, so it releases that lease at once.

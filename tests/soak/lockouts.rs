@@ -359,7 +359,7 @@ fn a_full_server_ends_no_term_over_tls_or_in_another_database() {
             (server.server, store.with_tls(trust))
         } else {
             let server = Server::start();
-            let url = format!("redis://first:old@{}/1", server.address());
+            let url = format!("redis://first:old@{}/1?ephemeral=true", server.address());
             (server, RedisStore::open(&url).expect("a valid URL"))
         };
         let site = Site::on(server, Job::Every);

@@ -44,7 +44,7 @@ fn on_one_server_each_due_time_runs_once_through_kills_deploys_and_edits() {
 fn on_a_cluster_each_due_time_runs_once_through_kills_deploys_and_edits() {
     let nodes = [(); 3].map(|()| Server::with(&["--cluster-enabled", "yes"]));
     cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
-    soak(&format!("redis-cluster://{}", nodes[0].address()), &nodes);
+    soak(&nodes[0].cluster_url(), &nodes);
 }
 
 #[test]

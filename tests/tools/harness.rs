@@ -51,7 +51,7 @@ fn a_server_answers_on_its_port_and_on_its_socket() {
     let mut tcp = Admin::tcp(server.port(), CAP).expect("the port accepts");
     assert_eq!(tcp.command(&["SET", "key", "value"]), Reply::Text("OK".to_owned()));
     assert_eq!(server.command(&["GET", "key"]).text(), "value");
-    assert_eq!(server.url(), format!("redis://127.0.0.1:{}/", server.port()));
+    assert_eq!(server.plain_url(), format!("redis://127.0.0.1:{}/", server.port()));
     assert!(server.unix_url().ends_with("/redis.sock"), "{}", server.unix_url());
     assert!(fs::exists(format!("/proc/{}", server.pid())).expect("/proc can be looked at"));
 }

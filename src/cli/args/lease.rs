@@ -33,7 +33,7 @@ pub(crate) struct LeaseOptions {
     #[arg(long, value_enum, value_name = "POLICY", default_value_t = OnRenewError::Demote)]
     pub(crate) on_renew_error: OnRenewError,
 
-    /// Prevent a second leader even if Redis forgets everything; takes the primary's replica count
+    /// Prevent a second leader even on a second primary; takes the primary's replica count
     ///
     /// Half of the replicas, rounded up, must acknowledge every acquisition and renewal. Whenever Redis may have lost
     /// data, the group has no leader for --longest-ttl. Set it on every instance. Counts above 0 may differ by one.

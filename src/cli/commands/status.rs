@@ -142,7 +142,9 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
         }
         None => {
             fields.push(("holder", "nobody".to_owned()));
-            fields.extend(remaining_ms.map(|ms| ("parked", format!("{ms} ms, because the group is strict"))));
+            let explain =
+                |ms| format!("{ms} ms, because Redis may have lost a lease whose holder still leads");
+            fields.extend(remaining_ms.map(|ms| ("parked", explain(ms))));
         }
         Some(leader) => fields.extend([
             ("holder", holder_text(status, &leader.id)),

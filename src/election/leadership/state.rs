@@ -27,7 +27,7 @@ use loom::sync::{Condvar, Mutex, MutexGuard};
 
 use super::heartbeat::{Heartbeat, HeartbeatWarning};
 use super::{CommonState, Leadership};
-use crate::base::{BlockingCalls, CallStage, Instant, caught, log};
+use crate::base::{BlockingCalls, CallStage, Instant, caught, log, process_id};
 use crate::election::model::{
     Answer, Error, ErrorKind, Group, InstanceId, LeaseOperation, Measurements, Reason, Role, Status,
 };
@@ -147,6 +147,8 @@ pub(super) struct ProvenTerm {
     pub(super) token: u64,
     pub(super) since: Instant,
     pub(super) deadline: Instant,
+    /// The child of a fork does not lead, because it would not learn of the term's end.
+    process: u32,
     /// When the user gave the term up. The driver ends it soon after.
     given_up_at: Option<Instant>,
     pub(super) heartbeat: Heartbeat,
@@ -197,6 +199,7 @@ impl ProvenTerm {
             token,
             since,
             deadline,
+            process: process_id(),
             given_up_at: None,
             heartbeat: Heartbeat::unwatched(since),
             has_on_promote_returned: false,
@@ -209,7 +212,7 @@ impl ProvenTerm {
     }
 
     fn ends_at(&self) -> Instant {
-        self.given_up_at.unwrap_or(self.deadline)
+        if self.process == process_id() { self.given_up_at.unwrap_or(self.deadline) } else { self.since }
     }
 
     fn remaining(&self) -> Duration {

@@ -7,8 +7,9 @@ use std::time::Duration;
 
 use super::group::InstanceId;
 use super::strictness::{CountedReplicas, DataSetId, Strictness};
+use crate::base::Instant;
 
-/// The value of a parked lease begins with this. The id of the instance that parked it follows.
+/// A holder that begins with this is no leader: the lease is parked, or its win is unconfirmed or withdrawn.
 pub(crate) const PARKED_PREFIX: &str = "hold/";
 
 /// Stands in for the holder while the store may have lost a lease that is still valid. No key has this value.
@@ -35,6 +36,8 @@ pub enum Answer {
         left: Duration,
         /// Whether somebody has asked this term's leader to step down.
         resign: bool,
+        /// When the server was last known to be the primary, if that needs a proof. The deadline counts from no later time.
+        proved_at: Option<Instant>,
     },
     /// To a release: the lease was deleted.
     Released,
@@ -81,21 +84,16 @@ pub struct HeldLease {
     pub(crate) token: Option<u64>,
     /// How long the lease lasts if it is not renewed. `None` if it has no expiry, which no instance of ours writes.
     pub(crate) remaining: Option<Duration>,
+    /// The holder's ttl. A Go instance records none.
+    pub(crate) ttl: Option<Duration>,
     /// The holder's settings, if it is strict.
-    pub(crate) strict: Option<StrictHolder>,
-}
-
-/// The settings of a lease holder in strict mode.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct StrictHolder {
-    pub(crate) settings: Strictness,
-    pub(crate) ttl: Duration,
+    pub(crate) strict: Option<Strictness>,
 }
 
 impl HeldLease {
     /// A lease that the store may have lost, and that is parked for this long.
     pub(crate) fn lost(parked_for: Duration) -> Self {
-        Self { holder: LOST.into(), token: None, remaining: Some(parked_for), strict: None }
+        Self { holder: LOST.into(), token: None, remaining: Some(parked_for), ttl: None, strict: None }
     }
 
     pub(crate) fn is_lost(&self) -> bool {
@@ -113,10 +111,9 @@ impl HeldLease {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct ScriptReply {
     pub(crate) answer: Answer,
-    /// In strict mode, the data set in which the lease was won or renewed. For a parked lease, the data set to
-    /// confirm, if it is not recorded yet.
+    /// In strict mode, the data set in which the lease was won. With another answer, a new data set to confirm.
     pub(crate) data_set: Option<DataSetId>,
-    /// With a data set, the replicas that the group counts there, if it has recorded any.
+    /// In strict mode, the replicas that the group counts, if it has recorded any.
     pub(crate) counted: Option<CountedReplicas>,
 }
 

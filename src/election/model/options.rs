@@ -19,20 +19,18 @@ pub enum RenewErrorPolicy {
     Retry,
 }
 
-/// Strict mode: prevents two leaders also when Redis loses a lease [without a trace](crate::guide::guarantees#a-loss-leaves-no-trace),
-/// or an old primary still accepts writes.
+/// Strict mode: a quorum of replicas, which prevents two leaders also when [nothing else decides](crate::guide::guarantees#two-primaries)
+/// between two primaries.
 ///
 /// It relies on your [number of replicas](crate::guide::strict#adding-and-removing-replicas), and has
 /// [a few exceptions](crate::guide::strict#what-strict-mode-does-not-cover), such as clock jumps.
 ///
-/// Redis acknowledges a write before its replicas have it, and without persistence it forgets all writes in a restart. Strict
-/// mode keeps every other instance from winning a lease that is lost that way, by two rules:
+/// It adds two rules to the [usual ones](crate::guide::guarantees#redis-loses-the-lease):
 ///
 /// - **Quorum.** An attempt or a renewal succeeds only if half of the replicas, rounded up, acknowledge it (`WAIT`) within
 ///   an eighth of ttl, and within 1 s.
-/// - **Hold.** If the server's data set has never acknowledged a lease of this group, the lease is first *parked* for the
-///   longest ttl of the group: nobody leads in that time. If a lease vanishes before it expires, it is parked for the
-///   rest of its time.
+/// - **Parking.** When a quorum first acknowledges a write of this group on a new or restarted primary, the lease is *parked* for the
+///   longest ttl of the group: nobody wins it in that time.
 ///
 /// What it costs:
 ///
@@ -40,9 +38,8 @@ pub enum RenewErrorPolicy {
 ///   another one to the primary.
 /// - Without enough replicas nobody can lead. With [`RenewErrorPolicy::Demote`], replicas that fall behind for a moment end the
 ///   term; with [`RenewErrorPolicy::Retry`] the leader has until its deadline.
-/// - The group has no leader for one longest ttl at its first start, after each restart of Redis, and after the
-///   group's cluster slot has moved. The same holds after a failover or a replica's full sync, unless the leader keeps its
-///   term for another longest ttl.
+/// - No term begins for one longest ttl at the group's first start, after a restart, a failover or a replica's full sync, and after the
+///   group's cluster slot has moved.
 /// - The Redis user needs the rights to `INFO` and `WAIT`.
 ///
 /// If the primary has one more replica than configured, the quorum includes it, so you can add a replica before you remove

@@ -27,6 +27,8 @@ pub(crate) enum Action {
         rank: Rank,
         /// Whether this instance's calls were failing a moment ago, so that better instances may not be back yet.
         after_outage: bool,
+        /// The ttl of the last leader that this instance has seen. If its lease is lost, it may last that long.
+        seen_ttl: Duration,
     },
     /// Set the lease's expiry to ttl again, if this id holds the lease with this token.
     Renew { token: u64 },
@@ -64,6 +66,12 @@ impl LeaseOperation {
         Self { script: LeaseScript::FollowUp(follow_up), ..self.clone() }
     }
 
+    /// The longest ttl that this instance knows of. A lost lease is parked for at least that long.
+    pub(crate) fn known_ttl(&self) -> Duration {
+        let seen = if let LeaseScript::Acquire { seen_ttl, .. } = self.script { seen_ttl } else { self.ttl };
+        self.ttl.max(seen).max(self.strict.map_or(self.ttl, |strict| strict.longest))
+    }
+
     /// Whether this is a release that publishes a notification to the followers. A shard's release does not, because the
     /// group's membership record announces many released shards at once.
     pub(crate) fn notifies(&self) -> bool {
@@ -80,9 +88,9 @@ pub(crate) fn look(group: &Group) -> LeaseOperation {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum LeaseScript {
     /// See [`Action::Acquire`].
-    Acquire { attempt: u64, floor: u64, wait: Duration, rank: Rank, after_outage: bool },
-    /// See [`Action::Renew`]. Strict mode may add a data set for the script to record as known.
-    Renew { token: u64, data_set: Option<DataSetId> },
+    Acquire { attempt: u64, floor: u64, wait: Duration, rank: Rank, after_outage: bool, seen_ttl: Duration },
+    /// See [`Action::Renew`].
+    Renew { token: u64 },
     /// See [`Action::Restore`].
     Restore { token: u64, attempt: u64, rank: Rank },
     /// See [`Action::Release`]. The group's history records the `reason` why the term ended.
@@ -103,10 +111,10 @@ impl From<Action> for LeaseScript {
     /// A release gets the reason [`UNUSED`], since only the driver knows whether a term began.
     fn from(action: Action) -> Self {
         match action {
-            Action::Acquire { attempt, floor, wait, rank, after_outage } => {
-                Self::Acquire { attempt, floor, wait, rank, after_outage }
+            Action::Acquire { attempt, floor, wait, rank, after_outage, seen_ttl } => {
+                Self::Acquire { attempt, floor, wait, rank, after_outage, seen_ttl }
             }
-            Action::Renew { token } => Self::Renew { token, data_set: None },
+            Action::Renew { token } => Self::Renew { token },
             Action::Restore { token, attempt, rank } => Self::Restore { token, attempt, rank },
             Action::Release { token } => Self::Release { token, reason: UNUSED },
             Action::Look => Self::Look,
@@ -137,10 +145,10 @@ pub(crate) enum JobScript {
 pub(crate) enum FollowUpScript {
     /// Notify all followers of a release, once the successor has had its head start.
     Announce { token: u64 },
-    /// Strict mode: release a win that too few replicas have acknowledged, and notify nobody.
+    /// Release a win on a server that may not be the primary, and notify nobody.
     Withdraw { token: u64 },
-    /// Strict mode: record the data set in which replicas have acknowledged a parked lease, and park the lease once more.
-    ConfirmParked { data_set: DataSetId },
+    /// Strict mode: record a new data set in which a quorum has acknowledged a write, and park the lease from now on.
+    ConfirmDataSet { data_set: DataSetId },
     /// Strict mode: count one replica fewer, if one has been missing since this time.
     ForgetReplica { missing_since: Duration },
 }

@@ -123,8 +123,8 @@ pub struct Inspection {
     /// Who holds the lease.
     pub leader: Option<Leader>,
     /// How long the lease lasts if it is not renewed. `None` if there is no lease, or if it has no expiry, which no
-    /// instance of ours writes. Without a leader, this is how long the lease is parked; see
-    /// [`Strict`](crate::election::Strict).
+    /// instance of ours writes. Without a leader, this is how long the lease is
+    /// [parked](crate::guide::guarantees#redis-loses-the-lease).
     pub remaining: Option<Duration>,
 }
 

@@ -19,7 +19,7 @@ use std::time::{Duration, SystemTime};
 use std::{fmt, io};
 
 use super::membership::{MembershipRecord, MembershipReply, MembershipRequest, MembershipSession};
-use super::strict::StrictState;
+use super::strict;
 use super::{Backend, LeaseStore, Listener, ListenerEvent, Session, sealed};
 use crate::base::{Instant, locked, since_epoch, unix_us};
 use crate::election::model::{
@@ -162,7 +162,7 @@ impl LeaseStore for MemoryStore {}
 
 impl sealed::Open for MemoryStore {
     fn open(&self) -> io::Result<Box<dyn Session>> {
-        Ok(Box::new(MemorySession { store: self.clone(), strict_state: StrictState::default() }))
+        Ok(Box::new(MemorySession { store: self.clone() }))
     }
 
     fn backend(&self) -> Backend<'_> {
@@ -328,7 +328,10 @@ impl MemoryState {
         let server = ServerState {
             now,
             time_us: u64::try_from(since_epoch(real_date).as_micros()).unwrap_or(LONGEST_TOKEN),
-            // All leases of a process are in one data set.
+            // This store never loses a record, so a missing one is a new group.
+            id: &DataSetId::default(),
+            age: Duration::MAX,
+            has_dropped_keys: false,
             data_set: &DataSetId::default(),
             replicas: 0,
             // The balancer chooses a shard's next holder, so a shard has no successor to wake.
@@ -340,13 +343,11 @@ impl MemoryState {
 
 struct MemorySession {
     store: MemoryStore,
-    strict_state: StrictState,
 }
 
 impl Session for MemorySession {
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
         let mut state = self.store.lock();
-        let now = Instant::now();
         let mut results = Vec::with_capacity(batch.len());
         for operation in batch {
             let result = if deadline.remaining().is_none() {
@@ -354,10 +355,10 @@ impl Session for MemorySession {
             } else if self.store.connection.is_cut() {
                 Err(MemoryConnection::error())
             } else if operation.strict.is_some() {
-                // Strict mode may run a follow-up, such as confirming a parked lease. It also requires a quorum of
+                // Strict mode may run a follow-up, such as confirming a data set. It also requires a quorum of
                 // replicas. This store has none, so it reports a number that meets every quorum.
                 let acknowledged = u32::MAX;
-                self.strict_state.execute(operation, acknowledged, now, |operation| state.execute(operation))
+                strict::execute(operation, acknowledged, |operation| state.execute(operation))
             } else {
                 state.execute(operation).map(|reply| reply.answer)
             };

@@ -160,7 +160,7 @@ impl RedisStore {
     /// | Parameter | Effect |
     /// |---|---|
     /// | `db=N` | selects the database, like `/N` |
-    /// | `ephemeral=true` | for tests: after a flush, a standby may lead at once, even [while the old leader still does](crate::guide::guarantees#redis-loses-the-lease) |
+    /// | `ephemeral=true` | for tests: on a new or flushed server, a group has a leader at once, even [while an old one still leads](crate::guide::guarantees#redis-loses-the-lease) |
     /// | `sentinel_username`, `sentinel_password` | a separate login for Sentinels |
     /// | `ssl_cert_reqs=none`, or `#insecure` at the end | turns certificate verification off |
     /// | `ssl_cert_reqs=required` or `optional` | none: verification is the default |

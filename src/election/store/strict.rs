@@ -1,7 +1,4 @@
-//! Strict mode: the rules that prevent two leaders on servers that can lose acknowledged writes.
-//!
-//! Redis can lose its last writes in a failover, and without persistence it loses all writes in a restart. If a lease
-//! is lost that way, another instance could win it while the first still leads. Strict mode has two rules against that.
+//! Strict mode: a quorum of replicas on top of the usual scripts, which prevents two leaders even on two primaries.
 //!
 //! **Quorum.** A win or a renewal counts only if half of the replicas, rounded up, acknowledge it. With the primary
 //! they are more than half of all servers, so no other primary can have as many.
@@ -12,27 +9,21 @@
 //! replicas have answered, and a removed replica looks like one that is cut off. So one that is missing for the longest
 //! ttl counts as removed. The guide's page on strict mode says what that assumes.
 //!
-//! **Parked leases.** Redis gives its data set a new id, the `master_replid`, when it restarts or is promoted, and the
-//! term key records the id with which the group's last lease was acknowledged. An instance that finds another id does
-//! not win the lease but *parks* it: its value is `hold/` and the instance's id, and nobody leads. Once enough replicas
-//! have acknowledged the parked lease, the instance records the new id, and parks the lease again from now on. It stays
-//! parked for the longest ttl of the group. After that the deadline of every earlier leader has passed, and any
-//! instance can win.
+//! **Data sets.** Redis gives its data set a new id, the `master_replid`, when it restarts or is promoted. An earlier primary may
+//! have a quorum until one has acknowledged a write in the new data set. So no attempt wins in a data set that is not recorded.
+//! Whoever first gets a quorum there *confirms* it, which records its id and parks the lease for the longest ttl from then on.
 //!
 //! An old primary that was never demoted keeps its id, and can get its replicas back after they have acknowledged a lease
 //! elsewhere. They then need a full sync, unless they were restored from a snapshot, so the number of full syncs is part of
 //! the id. A replica can also return while a win waits for it, so that number is read again after the wait.
 //!
-//! A lease that vanishes before its expiry is parked, too, for the rest of its time.
-//!
 //! This file does no I/O. It decides what a reply means, and `redis/session/strict.rs` waits for the replicas.
 
-use std::collections::HashMap;
 use std::time::Duration;
 
-use crate::base::{Instant, millis};
+use crate::base::millis;
 use crate::election::model::{
-    Answer, DataSetId, FollowUpScript, Group, JobScript, LeaseOperation, LeaseScript, ScriptReply, Strictness,
+    Answer, FollowUpScript, Group, LeaseOperation, LeaseScript, ScriptReply, Strictness,
 };
 use crate::redis::{CallError, ErrorClass, Outcome};
 
@@ -40,31 +31,6 @@ use crate::redis::{CallError, ErrorClass, Outcome};
 const REPLICA_WAIT_PART: u32 = 8;
 /// It never waits longer than this, so that a win without a quorum can be released within the same call limit.
 const LONGEST_REPLICA_WAIT: Duration = Duration::from_secs(1);
-
-/// How strict mode treats an operation.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum StrictRule {
-    /// It can grant leadership, so it waits for replicas.
-    NeedsQuorum,
-    /// It does not interrupt a term's sequence of renewals, unless it fails.
-    OnlyReads,
-    InterruptsRenewals,
-}
-
-impl StrictRule {
-    fn of(script: &LeaseScript) -> Self {
-        match script {
-            LeaseScript::Acquire { .. } | LeaseScript::Renew { .. } => Self::NeedsQuorum,
-            LeaseScript::Look | LeaseScript::Job(JobScript::CountStandbys) => Self::OnlyReads,
-            LeaseScript::Release { .. }
-            | LeaseScript::Restore { .. }
-            | LeaseScript::Resign { .. }
-            | LeaseScript::RaiseFloor { .. }
-            | LeaseScript::Job(_)
-            | LeaseScript::FollowUp(_) => Self::InterruptsRenewals,
-        }
-    }
-}
 
 /// How long a batch waits for its acknowledgements by replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,6 +42,13 @@ pub(crate) struct ReplicaWait {
 }
 
 impl ReplicaWait {
+    /// The wait for a lease with this ttl.
+    pub(crate) fn new(replicas: u32, ttl: Duration) -> Self {
+        let limit = (ttl / REPLICA_WAIT_PART).min(LONGEST_REPLICA_WAIT);
+        // `WAIT` takes whole milliseconds, and would wait forever with 0.
+        Self { replicas, limit: Duration::from_millis(millis(limit).max(1)) }
+    }
+
     /// Raises this wait to half of the replicas that the reply counts, since more may be attached than are configured.
     pub(crate) fn raised_by(self, reply: &ScriptReply) -> Self {
         let quorum = reply.counted.map_or(0, |counted| counted.replicas.div_ceil(2));
@@ -91,32 +64,15 @@ impl ReplicaWait {
         })
     }
 
-    /// The wait that one operation needs. `None` unless it is a strict acquire or renewal, and replicas are configured.
+    /// The wait that one operation needs. `None` unless it is strict, can grant leadership, and replicas are configured.
     fn for_operation(operation: &LeaseOperation) -> Option<Self> {
         let replicas = operation.strict?.quorum();
-        if replicas == 0 || StrictRule::of(&operation.script) != StrictRule::NeedsQuorum {
-            return None;
-        }
-        let limit = (operation.ttl / REPLICA_WAIT_PART).min(LONGEST_REPLICA_WAIT);
-        // `WAIT` takes whole milliseconds, and would wait forever with 0.
-        Some(Self { replicas, limit: Duration::from_millis(millis(limit).max(1)) })
+        let can_grant = matches!(
+            operation.script,
+            LeaseScript::Acquire { .. } | LeaseScript::Renew { .. } | LeaseScript::Restore { .. }
+        );
+        (replicas > 0 && can_grant).then(|| Self::new(replicas, operation.ttl))
     }
-}
-
-/// What one session remembers for strict mode. It leaves operations that are not strict, and their replies, as they are.
-#[derive(Debug, Default)]
-pub(crate) struct StrictState {
-    /// By lease key.
-    renewals: HashMap<String, AcknowledgedRenewals>,
-}
-
-/// The successive renewals of one term that replicas have acknowledged.
-#[derive(Debug)]
-struct AcknowledgedRenewals {
-    token: u64,
-    data_set: DataSetId,
-    /// When the first of them was acknowledged.
-    since: Instant,
 }
 
 /// What a script's reply means for an operation.
@@ -127,174 +83,101 @@ pub(crate) struct Evaluation {
     pub(crate) follow_up: Option<LeaseOperation>,
 }
 
-impl StrictState {
-    /// The operation to send. A renewal may get a data set to record, which spares the next leader parking the lease.
-    pub(crate) fn prepare(&self, operation: &LeaseOperation, now: Instant) -> LeaseOperation {
-        let mut prepared = operation.clone();
-        if let LeaseScript::Renew { token, data_set } = &mut prepared.script {
-            *data_set = self.data_set_to_record(operation, *token, now);
-        }
-        prepared
+/// Executes an operation and any follow-up on a store in this process, so without waiting for replicas.
+///
+/// `call` runs one operation on that store. `acknowledged` is how many replicas count as having acknowledged it.
+pub(crate) fn execute(
+    operation: &LeaseOperation,
+    acknowledged: u32,
+    mut call: impl FnMut(&LeaseOperation) -> Result<ScriptReply, CallError>,
+) -> Result<Answer, CallError> {
+    let Evaluation { result, follow_up } = evaluate(operation, call(operation), &Ok(acknowledged));
+    match follow_up {
+        Some(follow_up) => after_follow_up(result, call(&follow_up)),
+        None => result,
     }
+}
 
-    /// For a renewal: the data set in which its term's renewals have been acknowledged for the longest ttl, if any.
-    ///
-    /// Recording a data set sooner would be unsafe, because another instance could still hold a lease from an earlier one.
-    fn data_set_to_record(&self, operation: &LeaseOperation, token: u64, now: Instant) -> Option<DataSetId> {
-        let longest_ttl = operation.strict?.longest;
-        let renewals = self.renewals.get(operation.group.lease())?;
-        (token == renewals.token && now >= renewals.since + longest_ttl).then(|| renewals.data_set.clone())
-    }
-
-    /// Executes an operation and any follow-up on a store in this process, so without waiting for replicas.
-    ///
-    /// `call` runs one operation on that store. `acknowledged` is how many replicas count as having acknowledged it.
-    pub(crate) fn execute(
-        &mut self,
-        operation: &LeaseOperation,
-        acknowledged: u32,
-        now: Instant,
-        mut call: impl FnMut(&LeaseOperation) -> Result<ScriptReply, CallError>,
-    ) -> Result<Answer, CallError> {
-        let reply = call(&self.prepare(operation, now));
-        let Evaluation { result, follow_up } = self.evaluate(operation, reply, &Ok(acknowledged), now);
-        match follow_up {
-            Some(follow_up) => after_follow_up(result, call(&follow_up)),
-            None => result,
+/// Decides an operation's result and follow-up from its reply. It leaves the reply to one that is not strict as it is.
+///
+/// `acknowledged` is how many replicas have acknowledged the request, or why `WAIT` has failed.
+pub(crate) fn evaluate(
+    operation: &LeaseOperation,
+    reply: Result<ScriptReply, CallError>,
+    acknowledged: &Result<u32, CallError>,
+) -> Evaluation {
+    let (strict, reply) = match (operation.strict, reply) {
+        (Some(strict), Ok(reply)) => (strict, reply),
+        (_, reply) => return Evaluation::done(reply.map(|reply| reply.answer)),
+    };
+    match too_few_replicas(operation, strict.with_counted(reply.counted), acknowledged) {
+        None => Evaluation::with_quorum(operation, reply),
+        // The error tells the user why nobody leads in a new data set. This instance has certainly won nothing.
+        Some(error) if matches!(reply.answer, Answer::Held(_)) && reply.data_set.is_some() => {
+            Evaluation::done(Err(error.with_outcome(Outcome::Refused)))
         }
-    }
-
-    /// Decides an operation's result and follow-up from its reply, and tracks the renewals for
-    /// [`prepare`](Self::prepare).
-    ///
-    /// `acknowledged` is how many replicas have acknowledged the request, or why `WAIT` has failed.
-    pub(crate) fn evaluate(
-        &mut self,
-        operation: &LeaseOperation,
-        reply: Result<ScriptReply, CallError>,
-        acknowledged: &Result<u32, CallError>,
-        now: Instant,
-    ) -> Evaluation {
-        let Some(strict) = operation.strict else { return Evaluation::unchanged(reply) };
-        if StrictRule::of(&operation.script) == StrictRule::OnlyReads && reply.is_ok() {
-            return Evaluation::unchanged(reply);
-        }
-
-        // Only an unbroken sequence of acknowledged renewals lets `prepare` add a data set. Removing it first makes
-        // every other outcome below break the sequence: only `note_renewal` puts it back.
-        let earlier_renewals = self.renewals.remove(operation.group.lease());
-        let reply = match reply {
-            Ok(reply) => reply,
-            Err(error) => return Evaluation::done(Err(error)),
-        };
-
-        if let Some(error) = too_few_replicas(operation, strict.with_counted(reply.counted), acknowledged) {
-            return Evaluation::without_quorum(operation, reply, error);
-        }
-
-        if matches!(reply.answer, Answer::Renewed { .. })
-            && let Some(data_set) = &reply.data_set
-        {
-            self.note_renewal(operation, data_set, earlier_renewals, now);
-        }
-        Evaluation::with_quorum(operation, reply)
-    }
-
-    /// Remembers since when this term's renewals have been acknowledged in this data set. Another term or data set
-    /// restarts that time.
-    ///
-    /// After the longest ttl, all leases from earlier data sets have expired. [`prepare`](Self::prepare) then lets a
-    /// renewal record this data set, so that the next leader need not park the lease.
-    fn note_renewal(
-        &mut self,
-        operation: &LeaseOperation,
-        data_set: &DataSetId,
-        earlier: Option<AcknowledgedRenewals>,
-        now: Instant,
-    ) {
-        let LeaseScript::Renew { token, .. } = operation.script else { return };
-        let renewals = match earlier {
-            Some(earlier) if earlier.token == token && earlier.data_set == *data_set => earlier,
-            _ => AcknowledgedRenewals { token, data_set: data_set.clone(), since: now },
-        };
-        self.renewals.insert(operation.group.lease().to_owned(), renewals);
+        Some(error) => Evaluation::unproven(operation, reply.answer, error),
     }
 }
 
 impl Evaluation {
     /// A result that needs no follow-up.
-    fn done(result: Result<Answer, CallError>) -> Self {
+    pub(crate) fn done(result: Result<Answer, CallError>) -> Self {
         Self { result, follow_up: None }
     }
 
-    /// A reply to which no rule of strict mode applies.
-    fn unchanged(reply: Result<ScriptReply, CallError>) -> Self {
-        Self::done(reply.map(|reply| reply.answer))
-    }
-
-    /// Evaluates an operation that enough replicas have acknowledged. Its answer stands, but may need a follow-up.
-    fn with_quorum(operation: &LeaseOperation, reply: ScriptReply) -> Self {
-        let ScriptReply { answer, data_set, counted } = reply;
-        let follow_up = match answer {
-            // A reply has `missing_since` once a replica has been missing for the longest ttl, and so counts as
-            // removed.
-            Answer::Won { .. } | Answer::Renewed { .. } => counted
-                .and_then(|counted| counted.missing_since)
-                .map(|missing_since| operation.followed_by(FollowUpScript::ForgetReplica { missing_since })),
-            // `Held` comes with a data set only if this attempt has parked the lease in a new one. The replicas now
-            // have the parked lease, so that data set can be recorded.
-            Answer::Held(_) => {
-                data_set.map(|data_set| operation.followed_by(FollowUpScript::ConfirmParked { data_set }))
-            }
-            _ => None,
-        };
-        Self { result: Ok(answer), follow_up }
-    }
-
-    /// Evaluates an operation that too few replicas have acknowledged. It fails with `error` if it has won or renewed
-    /// the lease, or parked it in a new data set.
-    fn without_quorum(operation: &LeaseOperation, reply: ScriptReply, error: CallError) -> Self {
-        match reply.answer {
-            // Nobody leads with this lease, so it must not keep others out. The followers are not notified,
-            // because they would not get more acknowledgements.
+    /// Evaluates an answer from a server that may not be the primary. A win or a renewal fails with `error`.
+    pub(crate) fn unproven(operation: &LeaseOperation, answer: Answer, error: CallError) -> Self {
+        match answer {
+            // Nobody leads with this lease, so it must not keep others out. The followers are not notified, because they would
+            // fare no better.
             Answer::Won { token, .. } => Self {
                 result: Err(error),
                 follow_up: Some(operation.followed_by(FollowUpScript::Withdraw { token })),
             },
             Answer::Renewed { .. } => Self::done(Err(error)),
-            // This attempt has parked the lease in a new data set, and cannot confirm it without a quorum. The error
-            // tells the user why nobody leads. It is `Refused`, because this instance has certainly won nothing.
-            Answer::Held(_) if reply.data_set.is_some() => {
-                Self::done(Err(error.with_outcome(Outcome::Refused)))
-            }
-            // These grant no leadership, so they need no quorum. A new answer must not join them unnoticed.
+            // These grant no leadership. A new answer must not join them unnoticed.
             Answer::Held(_)
             | Answer::Released
             | Answer::HandedOver
             | Answer::Vacant
             | Answer::Outdated
             | Answer::Recorded
-            | Answer::Job(_) => Self::done(Ok(reply.answer)),
+            | Answer::Job(_) => Self::done(Ok(answer)),
         }
+    }
+
+    /// Evaluates an operation that enough replicas have acknowledged. Its answer stands, but may need a follow-up.
+    fn with_quorum(operation: &LeaseOperation, reply: ScriptReply) -> Self {
+        let ScriptReply { answer, data_set, counted } = reply;
+        let new_data_set = data_set.filter(|_| !matches!(answer, Answer::Won { .. }));
+        // A reply has `missing_since` once a replica has been missing for the longest ttl, and so counts as removed.
+        let missing_since = counted.and_then(|counted| counted.missing_since);
+        let follow_up = match (new_data_set, missing_since) {
+            (Some(data_set), _) => Some(FollowUpScript::ConfirmDataSet { data_set }),
+            // Only an attempt that wins has certainly written something for the replicas to acknowledge.
+            (None, Some(missing_since)) if !matches!(answer, Answer::Held(_)) => {
+                Some(FollowUpScript::ForgetReplica { missing_since })
+            }
+            (None, _) => None,
+        };
+        Self { result: Ok(answer), follow_up: follow_up.map(|follow_up| operation.followed_by(follow_up)) }
     }
 }
 
 /// The final result of an operation, given the `result` of its [`Evaluation`] and the `reply` to its follow-up.
 ///
-/// The result shows which follow-up that was: a held lease is followed by `ConfirmParked`, a win or a renewal by
-/// `ForgetReplica`, and an error by `Withdraw`.
+/// The result shows which follow-up that was: an error is followed by `Withdraw`, and a parked lease by `ConfirmDataSet`.
 pub(crate) fn after_follow_up(
     result: Result<Answer, CallError>,
     reply: Result<ScriptReply, CallError>,
 ) -> Result<Answer, CallError> {
     match (result, reply) {
-        // Confirming has extended the parked lease, so the later answer has the right expiry.
-        (Ok(Answer::Held(_)), Ok(ScriptReply { answer: answer @ Answer::Held(_), .. })) => Ok(answer),
-        // The lease stays parked until it can be confirmed. The user must know why nobody leads.
+        // The lease stays parked until its data set can be confirmed. The user must know why nobody leads.
         (Ok(Answer::Held(_)), Err(error)) => Err(error.with_outcome(Outcome::Refused)),
-        // If forgetting a replica has failed, the next renewal tries again.
+        // After a win or a renewal, the next renewal repeats a follow-up that has failed.
         (Ok(answer), _) => Ok(answer),
-        // A win without a quorum was withdrawn, or its lease was gone already. So the outcome is no longer unknown:
+        // The win was withdrawn, or its lease was gone already. So the outcome is no longer unknown:
         // this instance holds nothing.
         (Err(error), Ok(_)) => Err(error.with_outcome(Outcome::Refused)),
         // Withdrawing has failed, so this instance may still hold the lease.
@@ -346,16 +229,16 @@ fn too_few_replicas(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::election::model::{Action, HeldLease, InstanceId, Rank};
+    use crate::election::model::{Action, DataSetId, HeldLease, InstanceId, Rank};
 
     const MS: Duration = Duration::from_millis(1);
-    const START: Instant = Instant::from_millis(1_000);
     const ACQUIRE: Action = Action::Acquire {
         attempt: 1,
         floor: 0,
         wait: Duration::ZERO,
         rank: Rank::DEFAULT,
         after_outage: false,
+        seen_ttl: Duration::ZERO,
     };
     const RENEW: Action = Action::Renew { token: 7 };
 
@@ -394,7 +277,7 @@ mod tests {
     #[test]
     fn a_win_or_a_renewal_without_a_quorum_fails_and_the_win_is_released() {
         let won = || Answer::Won { token: 7, ahead: Duration::ZERO };
-        let renewed = || Answer::Renewed { left: MS, resign: false };
+        let renewed = || Answer::Renewed { left: MS, resign: false, proved_at: None };
         for (action, answer, replicas, acknowledged, succeeds) in [
             (ACQUIRE, won(), 3, Ok(2), true),
             (ACQUIRE, won(), 3, Ok(1), false),
@@ -408,7 +291,7 @@ mod tests {
         ] {
             let operation = operation(action, replicas, 5_000 * MS);
             let reply = reply(answer.clone(), "here");
-            let evaluation = StrictState::default().evaluate(&operation, reply, &acknowledged, START);
+            let evaluation = evaluate(&operation, reply, &acknowledged);
             let is_released =
                 evaluation.follow_up == Some(operation.followed_by(FollowUpScript::Withdraw { token: 7 }));
             assert_eq!(is_released, !succeeds && action == ACQUIRE, "{action:?} {acknowledged:?}");
@@ -424,70 +307,34 @@ mod tests {
     }
 
     #[test]
-    fn a_renewal_names_the_data_set_once_that_has_acknowledged_the_term_for_the_longest_ttl() {
-        let mut state = StrictState::default();
-        let renew = |token| operation(Action::Renew { token }, 2, 5_000 * MS);
-        let renewed = |data_set| reply(Answer::Renewed { left: MS, resign: false }, data_set);
-        let at = |millis| START + MS * millis;
-        let named = |state: &StrictState, token, millis| match state.prepare(&renew(token), at(millis)).script
-        {
-            LeaseScript::Renew { data_set, .. } => data_set,
-            other => panic!("{other:?} is no renewal"),
-        };
-        assert_eq!(named(&state, 7, 0), None);
-        state.evaluate(&renew(7), renewed("here"), &Ok(0), at(0));
-        assert_eq!(named(&state, 7, 20_000), None, "no replica acknowledged it");
-        state.evaluate(&renew(7), renewed("here"), &Ok(1), at(10_000));
-        assert_eq!(named(&state, 7, 18_999), None, "a lease in an earlier data set may last");
-        state.evaluate(&renew(7), renewed("here"), &Ok(1), at(15_000));
-        assert_eq!(named(&state, 7, 19_000), Some("here".into()));
-        assert_eq!(named(&state, 8, 19_000), None, "another term");
-        state.evaluate(&operation(Action::Look, 2, MS), Ok(Answer::Vacant.into()), &Ok(0), at(19_000));
-        assert_eq!(named(&state, 7, 19_000), Some("here".into()), "a look changes nothing");
-        state.evaluate(&renew(7), renewed("there"), &Ok(1), at(20_000));
-        assert_eq!(named(&state, 7, 28_999), None, "another data set");
-        assert_eq!(named(&state, 7, 29_000), Some("there".into()));
-        state.evaluate(&renew(7), Err(error()), &Ok(1), at(29_000));
-        assert_eq!(named(&state, 7, 60_000), None, "the last renewal failed");
-    }
-
-    #[test]
-    fn a_parked_lease_is_confirmed_once_enough_replicas_have_acknowledged_it() {
-        let parked = |remaining| {
-            let holder = InstanceId::from("hold/me");
-            Answer::Held(HeldLease { holder, token: None, remaining: Some(remaining), strict: None })
-        };
-        let confirm = operation(ACQUIRE, 2, 5_000 * MS)
-            .followed_by(FollowUpScript::ConfirmParked { data_set: "here".into() });
-        for (data_set, acknowledged, follow_up) in [
-            ("here", Ok(1), Some(confirm)),
-            ("here", Ok(0), None),
-            ("here", Err(error()), None),
-            // The data set is recorded already.
-            ("", Ok(1), None),
-        ] {
-            let operation = operation(ACQUIRE, 2, 5_000 * MS);
-            let reply = reply(parked(5 * MS), data_set);
-            let evaluation = StrictState::default().evaluate(&operation, reply, &acknowledged, START);
-            assert_eq!(evaluation.follow_up, follow_up, "{data_set} {acknowledged:?}");
-            match evaluation.result {
-                Ok(answer) => assert_eq!(answer, parked(5 * MS), "{data_set} {acknowledged:?}"),
-                Err(error) => {
-                    assert!(follow_up.is_none() && data_set == "here", "{acknowledged:?}: {error}");
-                }
+    fn a_new_data_set_is_confirmed_once_enough_replicas_have_acknowledged_it() {
+        let parked = Answer::Held(HeldLease::lost(5 * MS));
+        let renewed = Answer::Renewed { left: MS, resign: false, proved_at: None };
+        for (action, answer) in [(ACQUIRE, &parked), (RENEW, &renewed)] {
+            let operation = operation(action, 2, 5_000 * MS);
+            let confirm = operation.followed_by(FollowUpScript::ConfirmDataSet { data_set: "here".into() });
+            for (data_set, acknowledged, follow_up) in [
+                ("here", Ok(1), Some(confirm)),
+                ("here", Ok(0), None),
+                ("here", Err(error()), None),
+                // The data set is recorded already.
+                ("", Ok(1), None),
+            ] {
+                let evaluation = evaluate(&operation, reply(answer.clone(), data_set), &acknowledged);
+                assert_eq!(evaluation.follow_up, follow_up, "{data_set} {acknowledged:?}");
+                assert_eq!(evaluation.result.ok().as_ref(), matches!(acknowledged, Ok(1)).then_some(answer));
             }
         }
-        let parked_again = after_follow_up(Ok(parked(5 * MS)), Ok(parked(9_000 * MS).into()));
-        assert_eq!(parked_again.expect("it is parked"), parked(9_000 * MS));
-        let expired = after_follow_up(Ok(parked(5 * MS)), Ok(Answer::Vacant.into()));
-        assert_eq!(expired.expect("it was parked"), parked(5 * MS));
-        let failed = after_follow_up(Ok(parked(5 * MS)), Err(error())).expect_err("it is not confirmed");
+        let failed = after_follow_up(Ok(parked), Err(error())).expect_err("it is not confirmed");
         assert_eq!(failed.outcome(), Outcome::Refused);
     }
 
     #[test]
     fn a_failure_to_forget_a_replica_costs_no_term() {
-        for answer in [Answer::Won { token: 7, ahead: MS }, Answer::Renewed { left: MS, resign: false }] {
+        for answer in [
+            Answer::Won { token: 7, ahead: MS },
+            Answer::Renewed { left: MS, resign: false, proved_at: None },
+        ] {
             assert_eq!(after_follow_up(Ok(answer.clone()), Err(error())).expect("it had its quorum"), answer);
         }
     }

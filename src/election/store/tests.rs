@@ -1,6 +1,7 @@
 //! The contract that every store must fulfil, and tests of the Redis store on a real server.
 
 mod bugs;
+mod new_groups;
 mod regressions;
 mod strict;
 mod succession;
@@ -84,6 +85,7 @@ impl TestInstance {
             wait: TTL,
             rank: Rank::DEFAULT,
             after_outage: false,
+            seen_ttl: Duration::ZERO,
         })
     }
 
@@ -272,14 +274,28 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
     for attempt in [9, 10] {
         // Attempts are compared as numbers. As text, 9 is larger than 10.
         expect_answer(
-            a.act(Action::Acquire { attempt, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false }),
+            a.act(Action::Acquire {
+                attempt,
+                floor: 0,
+                wait: TTL,
+                rank: Rank::DEFAULT,
+                after_outage: false,
+                seen_ttl: Duration::ZERO,
+            }),
             Answer::Outdated,
         );
     }
     assert_eq!(expect_held(a.look()).token, Some(token));
     expect_answer(a.release(token), Answer::Released);
     expect_answer(
-        a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false }),
+        a.act(Action::Acquire {
+            attempt: 10,
+            floor: 0,
+            wait: TTL,
+            rank: Rank::DEFAULT,
+            after_outage: false,
+            seen_ttl: Duration::ZERO,
+        }),
         Answer::Outdated,
     );
     expect_answer(a.look(), Answer::Vacant);
@@ -287,6 +303,7 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
     let token = b.win();
     assert_eq!(
         expect_held(a.act(Action::Acquire {
+            seen_ttl: Duration::ZERO,
             attempt: 10,
             floor: 0,
             wait: TTL,
@@ -299,7 +316,14 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
     );
     expect_answer(b.release(token), Answer::Released);
     assert!(matches!(
-        a.act(Action::Acquire { attempt: 10, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false }),
+        a.act(Action::Acquire {
+            attempt: 10,
+            floor: 0,
+            wait: TTL,
+            rank: Rank::DEFAULT,
+            after_outage: false,
+            seen_ttl: Duration::ZERO
+        }),
         Ok(Answer::Won { .. })
     ));
 }
@@ -376,6 +400,7 @@ fn a_batch_can_have_operations_on_several_groups(store: &TestStore<'_>) {
             wait: TTL,
             rank: Rank::DEFAULT,
             after_outage: false,
+            seen_ttl: Duration::ZERO,
         }),
         a.operation(Action::Release { token: mine }),
     ];
@@ -440,6 +465,7 @@ fn a_release_names_only_the_best_standby(store: &TestStore<'_>) {
             wait: TTL,
             rank,
             after_outage: false,
+            seen_ttl: Duration::ZERO,
         }));
         let (mut listener, group) = ((store.listen)(), group.clone().with_candidate(&standby.id));
         expect_event(&mut *listener, &group, ListenerEvent::Listening);
@@ -545,7 +571,14 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
         Action::Renew { token },
         Action::Release { token },
         Action::Look,
-        Action::Acquire { attempt: 2, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false },
+        Action::Acquire {
+            attempt: 2,
+            floor: 0,
+            wait: TTL,
+            rank: Rank::DEFAULT,
+            after_outage: false,
+            seen_ttl: Duration::ZERO,
+        },
     ] {
         let error = a.act(action).expect_err("the connection is cut");
         assert_eq!((error.outcome(), error.class()), (Outcome::NotSent, ErrorClass::Transient), "{error}");
@@ -727,8 +760,14 @@ fn a_failing_operation_does_not_disturb_the_others_of_its_batch() {
     let server = Server::start();
     let (mut a, bad) = (instance(&server.url(), "a"), instance(&server.url(), "b"));
     server.command(&["SET", bad.group.term(), "no hash"]);
-    let acquire =
-        Action::Acquire { attempt: 1, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false };
+    let acquire = Action::Acquire {
+        attempt: 1,
+        floor: 0,
+        wait: TTL,
+        rank: Rank::DEFAULT,
+        after_outage: false,
+        seen_ttl: Duration::ZERO,
+    };
     let batch =
         [bad.operation(acquire), a.operation(acquire), bad.operation(acquire), a.operation(Action::Look)];
     let results = execute(&mut *a.session, &batch);
@@ -812,7 +851,14 @@ fn a_replica_never_answers_that_a_lease_is_lost() {
     for action in [
         Action::Renew { token },
         Action::Release { token },
-        Action::Acquire { attempt: 2, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false },
+        Action::Acquire {
+            attempt: 2,
+            floor: 0,
+            wait: TTL,
+            rank: Rank::DEFAULT,
+            after_outage: false,
+            seen_ttl: Duration::ZERO,
+        },
     ] {
         let error = a.act(action).expect_err("a replica does not answer");
         assert_eq!(error.class(), ErrorClass::WrongNode, "{action:?}: {error}");
@@ -830,7 +876,14 @@ fn the_scripts_refuse_to_run_on_a_replica() {
     for action in [
         Action::Renew { token: 1 },
         Action::Release { token: 1 },
-        Action::Acquire { attempt: 5, floor: 0, wait: TTL, rank: Rank::DEFAULT, after_outage: false },
+        Action::Acquire {
+            attempt: 5,
+            floor: 0,
+            wait: TTL,
+            rank: Rank::DEFAULT,
+            after_outage: false,
+            seen_ttl: Duration::ZERO,
+        },
     ] {
         let mut a = instance(&server.url(), "a");
         a.win();
@@ -987,10 +1040,10 @@ fn a_refused_login_is_a_permanent_error() {
     for login in [":secret@", "default:secret@"] {
         instance(&server.url().replace("redis://", &format!("redis://{login}")), "a").win();
     }
-    let mut a = instance(&format!("{}77", server.url().replace("redis://", "redis://:secret@")), "a");
+    let mut a = instance(&format!("{}77", server.plain_url().replace("redis://", "redis://:secret@")), "a");
     let error = a.look().expect_err("no such database");
     assert_eq!((error.outcome(), error.class()), (Outcome::NotSent, ErrorClass::Permanent), "{error}");
-    let mut a = instance(&format!("{}?db=3&pass=secret", server.unix_url()), "a");
+    let mut a = instance(&format!("{}&db=3&pass=secret", server.unix_url()), "a");
     a.win();
     let mut admin = server.admin();
     admin.command(&["AUTH", "secret"]);

@@ -3,6 +3,7 @@
 use super::session::{LeaseScan, RawRecord, RecordSession};
 use crate::base::unix_us;
 use crate::election::Group;
+use crate::election::model::Answer;
 use crate::election::store::{MemoryState, MemoryStore};
 use crate::records::fields::{HOLDER, REVISION, TOKEN};
 use crate::redis::CallError;
@@ -82,10 +83,10 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
     keys.expire(|end| end <= now);
     let mut fields = state.records.0.get(lease).cloned().unwrap_or_default();
     fields.extend(keys.standbys.fields(state.date_shift(lease)));
-    if let Some(term) = keys.term {
+    if let Some(term) = keys.term.as_ref().filter(|term| term.token > 0) {
         fields.extend([TOKEN.set(term.token), HOLDER.set(term.holder.to_string())]);
     }
-    let remaining = keys.lease.as_ref().and_then(|lease| lease.expires).map(|end| end.saturating_sub(now));
+    let remaining = if let Answer::Held(lease) = keys.look_at_parking(now) { lease.remaining } else { None };
     let time = Some(unix_us(state.date(lease)));
     RawRecord { time, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }
 }

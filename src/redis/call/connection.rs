@@ -18,6 +18,7 @@ use crate::redis::connect::{Connected, Connector};
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::endpoint::Endpoint;
 use crate::redis::endpoint::cluster::{ClusterMap, Redirect};
+use crate::redis::endpoint::primary::proof::SentinelProof;
 use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, ErrorClass, Misconfigured, Outcome, TOO_LARGE, failed};
 use crate::redis::error_code::ErrorCode;
@@ -131,6 +132,12 @@ impl Connection {
     /// Whether the URL says that the server's data is disposable.
     pub(crate) fn is_ephemeral(&self) -> bool {
         self.connector.endpoint.server.is_ephemeral
+    }
+
+    /// Whether the Sentinels have named the server of the last call as the primary since then. Waits for them until the deadline.
+    pub(crate) fn ask_sentinels(&self, since: Instant, deadline: &Deadline) -> SentinelProof {
+        let Some(server) = &self.last_server else { return SentinelProof::NotNeeded };
+        self.connector.ask_sentinels(server, since, deadline)
     }
 
     /// Connects now instead of at the first call. On a cluster this does nothing, since the node depends on the call.

@@ -263,6 +263,7 @@ impl Handshake<'_> {
         // A user may lack the right to ask for the epoch.
         let details = replies.next().unwrap_or_default();
         let epoch = field(&details, "config-epoch").and_then(|epoch| epoch.parse().ok());
+        let replicas = field(&details, "num-slaves").and_then(|count| count.parse().ok());
         match replies.next().unwrap_or_default() {
             Value::ServerError(error) if is_unknown_command(&error) => Err(self.error(
                 ErrorClass::Permanent,
@@ -278,6 +279,7 @@ impl Handshake<'_> {
                     run_id: run_id(&details, &server),
                     server,
                     epoch: epoch.unwrap_or_default(),
+                    replicas: replicas.unwrap_or_default(),
                 })
                 .ok_or_else(|| self.error(ErrorClass::Transient, "gave an invalid address for the primary")),
         }

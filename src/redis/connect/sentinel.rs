@@ -7,7 +7,9 @@ use std::time::Duration;
 use super::{Connected, Connector};
 use crate::base::{Instant, log};
 use crate::redis::deadline::Deadline;
+use crate::redis::endpoint::Topology;
 use crate::redis::endpoint::poller::{Poller, Pollers};
+use crate::redis::endpoint::primary::proof::SentinelProof;
 use crate::redis::endpoint::primary::search::{PrimarySearch, SearchFailure, SearchStep};
 use crate::redis::endpoint::sentinel::{ExtraPolls, Sentinels, Waiter};
 use crate::redis::endpoint::server::{Address, Server};
@@ -92,6 +94,27 @@ impl Connector {
                 "the Sentinels name another server as the primary each time they are asked",
             )),
         }
+    }
+
+    /// Finds out whether enough Sentinels have named this server since then. It asks them only if their regular polls do not show that.
+    pub(in crate::redis) fn ask_sentinels(
+        &self,
+        server: &Address,
+        since: Instant,
+        deadline: &Deadline,
+    ) -> SentinelProof {
+        let (Topology::Sentinel(sentinels), Some(pollers)) = (&self.endpoint.topology, &self.pollers) else {
+            return SentinelProof::NotNeeded;
+        };
+        let is_missing = || matches!(sentinels.proof(server, since), SentinelProof::Missing { .. });
+        if is_missing()
+            && let Ok(waiter) = sentinels.add_waiter(deadline)
+        {
+            let asked_at = Instant::now();
+            pollers.poll_now();
+            while is_missing() && sentinels.may_prove(asked_at) && deadline.wait_for(&waiter.waker).is_ok() {}
+        }
+        sentinels.proof(server, since)
     }
 
     /// Makes sure that the server has this run id, if one is given.

@@ -6,11 +6,13 @@
 //! - [`votes`] keeps the Sentinels' answers, and ranks the servers.
 //! - [`search`] leads a new connection to its server.
 //! - [`second_opinion`] says when a poll leaves its Sentinel for another one at the same address.
+//! - [`proof`] says when most Sentinels last named a server, which a lease needs to know.
 //! - This file says which open connections must close. An old primary accepts writes that it will discard, and nothing on
 //!   an open connection reveals that.
 
 #[cfg(test)]
 mod model;
+pub(in crate::redis) mod proof;
 mod rule;
 pub(in crate::redis) mod search;
 mod second_opinion;
@@ -111,7 +113,7 @@ mod tests {
     fn a_connection_is_closed_when_a_vote_makes_another_server_more_credible() {
         let server = |host: &str| Address::Tcp { host: host.to_owned(), port: 1 };
         let named = |(host, epoch)| PollResult::Named {
-            vote: Vote { server: server(host), epoch, run_id: None },
+            vote: Vote { server: server(host), epoch, run_id: None, replicas: 0 },
             is_same_connection: true,
         };
         // The votes when a connection to "a" opens, after "x" has failed. Then which Sentinel is asked, and its vote.

@@ -7,6 +7,7 @@ use std::{io, mem};
 
 use super::poller::Pollers;
 use super::primary::PrimaryChoice;
+use super::primary::proof::{self, Naming, SentinelProof};
 use super::primary::search::{PrimarySearch, SearchStep};
 use super::primary::votes::{PollResult, PrimaryCandidate, VOTE_LASTS, Vote, Votes};
 use super::server::{Address, Server};
@@ -57,6 +58,8 @@ struct Answers {
     choice: PrimaryChoice<Closer>,
     /// For each Sentinel.
     polls: Vec<PollState>,
+    /// For each Sentinel.
+    namings: Vec<Option<Naming>>,
     waiters: Vec<Weak<Waiter>>,
     /// When a call last started extra polls, unless a Sentinel has named a server since.
     extra_polls_at: Option<Instant>,
@@ -150,6 +153,10 @@ impl Sentinels {
         let absence_news = poll.absence.update(error.is_some(), now);
         if error.is_none() {
             answers.extra_polls_at = None;
+        }
+
+        if let PollResult::Named { vote, .. } = &result {
+            answers.namings[number] = Some(Naming { vote: vote.clone(), asked_at: began_at });
         }
 
         let was_any_present = answers.choice.votes().is_any_present();
@@ -307,6 +314,19 @@ impl Sentinels {
     }
 }
 
+/// For a lease.
+impl Sentinels {
+    /// What the polls that have begun since then prove about this server.
+    pub(in crate::redis) fn proof(&self, server: &Address, since: Instant) -> SentinelProof {
+        proof::judge(&self.answers().namings, server, since)
+    }
+
+    /// Whether enough Sentinels may yet answer for a proof, if all were asked at `asked_at`.
+    pub(in crate::redis) fn may_prove(&self, asked_at: Instant) -> bool {
+        self.answers().choice.votes().count_responsive(asked_at) >= proof::needed(self.servers.len())
+    }
+}
+
 /// For people.
 impl Sentinels {
     /// A message for each absent Sentinel, one if that is most of them, and one if they disagree.
@@ -397,6 +417,7 @@ impl Answers {
     fn new(choice: PrimaryChoice<Closer>) -> Self {
         Self {
             polls: vec![PollState::default(); choice.votes().sentinel_count()],
+            namings: vec![None; choice.votes().sentinel_count()],
             choice,
             waiters: Vec::new(),
             extra_polls_at: None,

@@ -65,7 +65,9 @@ impl Redis {
     }
 
     pub(crate) fn url(&self) -> String {
-        format!("{}://{}", self.scheme, self.address())
+        // Tests of TLS add their own parameters.
+        let options = if self.scheme == "redis" { "?ephemeral=true" } else { "" };
+        format!("{}://{}{options}", self.scheme, self.address())
     }
 
     /// The URL of a server that is down.

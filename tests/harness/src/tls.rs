@@ -179,7 +179,7 @@ impl TlsServer {
     }
 
     pub fn url(&self) -> String {
-        format!("rediss://127.0.0.1:{}/", self.tls_port)
+        format!("rediss://127.0.0.1:{}/?ephemeral=true", self.tls_port)
     }
 }
 

@@ -44,12 +44,20 @@ impl TokenServers {
                 let primary = Server::start();
                 let lines = format!("sentinel monitor m 127.0.0.1 {} 1\n", primary.port());
                 let sentinel = Server::configured(&lines, &["--sentinel"]);
-                (format!("redis-sentinel://{}/m", sentinel.address()), vec![primary], Some(sentinel))
+                (
+                    format!("redis-sentinel://{}/m?ephemeral=true", sentinel.address()),
+                    vec![primary],
+                    Some(sentinel),
+                )
             }
             Topology::Cluster => {
                 let nodes = [(); 2].map(|()| Server::with(&["--cluster-enabled", "yes"]));
                 join(&nodes.each_ref().map(|node| (node, node.port())));
-                (format!("redis-cluster://{},{}", nodes[0].address(), nodes[1].address()), nodes.into(), None)
+                (
+                    format!("redis-cluster://{},{}?ephemeral=true", nodes[0].address(), nodes[1].address()),
+                    nodes.into(),
+                    None,
+                )
             }
         };
         let password = format!(">{TOKEN_PREFIX}0");

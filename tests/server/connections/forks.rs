@@ -130,12 +130,12 @@ fn on_every_topology(scenario: impl Fn(&RedisStore, &[&Server])) {
     let primary = TlsServer::start(&authority, &ONLY_TLS);
     let lines = format!("sentinel monitor m 127.0.0.1 {} 1\n", primary.tls_port);
     let sentinel = TlsServer::sentinel(&authority, &lines);
-    with_tls(format!("rediss-sentinel://127.0.0.1:{}/m", sentinel.tls_port), &primary);
+    with_tls(format!("rediss-sentinel://127.0.0.1:{}/m?ephemeral=true", sentinel.tls_port), &primary);
 
     let args = [&ONLY_TLS[..], &["--cluster-enabled", "yes", "--tls-cluster", "yes"]].concat();
     let node = TlsServer::start(&authority, &args);
     join(&[(&node.server, node.tls_port)]);
-    with_tls(format!("rediss-cluster://127.0.0.1:{}", node.tls_port), &node);
+    with_tls(format!("rediss-cluster://127.0.0.1:{}?ephemeral=true", node.tls_port), &node);
 }
 
 fn call_side_by_side(store: &RedisStore, servers: &[&Server]) {
@@ -284,12 +284,14 @@ fn a_fork_during_a_look_up_holds_up_neither_process() {
     in_own_process(|| {
         let (server, gate) = (Server::start(), Gate::new());
         let (address, in_resolver) = (server.address(), gate.clone());
-        let store = RedisStore::open("redis://redis.test").expect("a good URL").with_resolver(move |_, _| {
-            if IS_FIRST.swap(false, Ordering::SeqCst) {
-                in_resolver.pass().ok();
-            }
-            Ok(vec![address])
-        });
+        let store = RedisStore::open("redis://redis.test?ephemeral=true").expect("a good URL").with_resolver(
+            move |_, _| {
+                if IS_FIRST.swap(false, Ordering::SeqCst) {
+                    in_resolver.pass().ok();
+                }
+                Ok(vec![address])
+            },
+        );
         let client = client_of(&store);
         thread::scope(|scope| {
             let dispatch = scope.spawn(|| echo().dispatch(&client, &0));
@@ -367,6 +369,7 @@ fn a_child_cannot_stop_the_parents_runner_but_can_use_its_client() {
             thread::sleep(200 * MS);
             let child = Child::fork(|| {
                 let runner = runner.take().expect("the child's copy");
+                assert!(!runner.is_leader() && !term.is_valid(), "only the parent leads");
                 let error = runner.stop(Duration::ZERO).expect_err("it has no threads here");
                 assert!(error.to_string().contains("forked"), "{error}");
                 drop(runner);

@@ -85,7 +85,7 @@ fn heroku_with_a_self_signed_certificate_for_another_name() {
     let identity = self_signed(Validity::Now);
     let redis = TlsServer::presenting(&identity, &ONLY_TLS);
     lock_down(&redis.server, "hunter2", &[]);
-    let url = format!("rediss://:hunter2@heroku.test:{}", redis.tls_port);
+    let url = format!("rediss://:hunter2@heroku.test:{}?ephemeral=true", redis.tls_port);
     refuses(open(&url), "g", &["--tls-ca", "Tls::with_ca"]);
     runs_tasks(open(&format!("{url}#insecure")), "insecure");
     runs_tasks(open(&url).with_tls(trusting(&identity.0)), "pinned");
@@ -132,7 +132,10 @@ fn upstash_with_a_url_that_was_written_for_another_client() {
     let authority = Authority::new();
     let redis = TlsServer::named(&authority, &["*.upstash.test"], Validity::Now, &ONLY_TLS);
     lock_down(&redis.server, "hunter2", &["-role", "-wait", "-info", "-client"]);
-    let url = format!("rediss://default:hunter2@app.upstash.test:{}?ssl_cert_reqs=required", redis.tls_port);
+    let url = format!(
+        "rediss://default:hunter2@app.upstash.test:{}?ssl_cert_reqs=required&ephemeral=true",
+        redis.tls_port
+    );
     runs_tasks(open(&url).with_tls(trusting(authority.pem())), "app");
     refuses(open(&url), "g", &["--tls-ca", "Tls::with_ca"]);
 }

@@ -139,14 +139,14 @@ fn a_database_and_strict_need_the_rights_that_are_documented_for_them() {
     let server = Server::start();
     set_user(&server, "all", &[&rights()[..], &OF_STRICT, &["+select"]].concat());
     let group = unique_group("more");
-    let elector = builder(&format!("{}/3", url(&server, "all").trim_end_matches('/')), &group);
+    let elector = builder(&format!("{}&db=3", url(&server, "all")), &group);
     let ttl = 500 * MS;
     let strict = |replicas| Strict::replicas(replicas).longest_ttl(ttl);
     let elector = patient(elector).ttl(ttl).wait(100 * MS).strict(strict(0)).start().expect("good options");
     leads(&elector);
     elector.stop().expect("released");
     let strict = |replicas| Strict::replicas(replicas).longest_ttl(SAFE_TTL);
-    for (right, replicas, database) in [("select", 0, "3"), ("info", 0, ""), ("wait", 1, "")] {
+    for (right, replicas, database) in [("select", 0, "&db=3"), ("info", 0, ""), ("wait", 1, "")] {
         let user = format!("no-{right}");
         let held = [&rights()[..], &OF_STRICT, &["+select"]].concat();
         set_user(&server, &user, &[&held[..], &[&format!("-{right}")]].concat());
@@ -406,7 +406,7 @@ fn a_new_user_takes_over_when_the_old_one_is_refused_within_scripts() {
 fn a_new_user_takes_over_on_every_node_of_a_cluster() {
     let nodes = [(); 2].map(|()| Server::with(&["--cluster-enabled", "yes"]));
     join(&nodes.each_ref().map(|node| (node, node.port())));
-    work_as_the_new_user(&format!("redis-cluster://{}", nodes[0].address()), &nodes.each_ref(), "reset");
+    work_as_the_new_user(&nodes[0].cluster_url(), &nodes.each_ref(), "reset");
 }
 
 #[test]
@@ -414,7 +414,11 @@ fn a_new_user_takes_over_behind_a_sentinel() {
     let primary = Server::start();
     let lines = format!("sentinel monitor m 127.0.0.1 {} 1\n", primary.port());
     let sentinel = Server::configured(&lines, &["--sentinel"]);
-    work_as_the_new_user(&format!("redis-sentinel://{}/m", sentinel.address()), &[&primary], "reset");
+    work_as_the_new_user(
+        &format!("redis-sentinel://{}/m?ephemeral=true", sentinel.address()),
+        &[&primary],
+        "reset",
+    );
 }
 
 #[test]
@@ -640,10 +644,18 @@ fn user_and_password_of_a_url_are_percent_encoded() {
     let (port, socket) = (server.port(), server.socket());
     let socket = socket.display();
     for (url, user) in [
-        (format!("redis://:p%40ss%3Aw%2Fr%25d%23%3F@127.0.0.1:{port}"), "default"),
-        (format!("redis://us%2Fer%40x%3A:s%26c%3Dr%2Bt%20%2541@127.0.0.1:{port}/0"), "us/er@x:"),
-        (format!("unix://{socket}?pass=p%40ss%3Aw%2Fr%25d%23%3F"), "default"),
-        (format!("redis+unix://{socket}?user=us%2Fer%40x%3A&pass=s%26c%3Dr%2Bt%20%2541&db=5"), "us/er@x:"),
+        (format!("redis://:p%40ss%3Aw%2Fr%25d%23%3F@127.0.0.1:{port}?ephemeral=true"), "default"),
+        (
+            format!("redis://us%2Fer%40x%3A:s%26c%3Dr%2Bt%20%2541@127.0.0.1:{port}/0?ephemeral=true"),
+            "us/er@x:",
+        ),
+        (format!("unix://{socket}?pass=p%40ss%3Aw%2Fr%25d%23%3F&ephemeral=true"), "default"),
+        (
+            format!(
+                "redis+unix://{socket}?user=us%2Fer%40x%3A&pass=s%26c%3Dr%2Bt%20%2541&db=5&ephemeral=true"
+            ),
+            "us/er@x:",
+        ),
     ] {
         let elector = builder(&url, &unique_group("login")).start().expect("good options");
         elector.wait_for_leadership(CAP).unwrap_or_else(|error| panic!("{url}: {}", error));
@@ -657,7 +669,7 @@ fn user_and_password_of_a_url_are_percent_encoded() {
             clients => Err(clients),
         });
     }
-    let wrong = format!("redis://us%2Fer%40x%3A:hunter2@127.0.0.1:{port}");
+    let wrong = format!("redis://us%2Fer%40x%3A:hunter2@127.0.0.1:{port}?ephemeral=true");
     let elector = builder(&wrong, &unique_group("login")).start().expect("good options");
     let error = elector.on_error().recv_timeout(CAP).expect("an error is reported");
     assert_eq!((error.kind(), error.operation()), (ErrorKind::Permanent, Some(Operation::Connect)));
@@ -676,7 +688,7 @@ fn a_password_changed_mid_term_ends_the_term_at_the_next_reconnect_and_not_befor
         assert_eq!(admin.command(&command).text(), "OK");
     };
     set_password(&mut admin, "old-secret");
-    let url = format!("redis://svc:old-secret@127.0.0.1:{}", server.port());
+    let url = format!("redis://svc:old-secret@127.0.0.1:{}?ephemeral=true", server.port());
     let group = unique_group("password");
     let (ttl, wait) = (SAFE_TTL, 100 * MS);
     let elector = builder(&url, &group).ttl(ttl).wait(wait).start().expect("good options");

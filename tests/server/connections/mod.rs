@@ -7,6 +7,7 @@ mod hosted;
 mod late_actors;
 pub(crate) mod logins;
 mod migrating_slot;
+mod old_primary;
 mod one_login;
 mod outages;
 mod recovery;

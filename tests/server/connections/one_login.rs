@@ -62,7 +62,7 @@ pub(super) fn dispatch(client: &Client) -> Result<(), Error> {
 /// A store whose look-ups each wait for one answer. They fail once the sender is dropped.
 fn store_by_name() -> (Sender<SocketAddr>, RedisStore) {
     let (answer, answers) = unbounded();
-    let store = RedisStore::open("redis://redis.test").expect("a good URL");
+    let store = RedisStore::open("redis://redis.test?ephemeral=true").expect("a good URL");
     (answer, store.with_resolver(move |_, _| Ok(vec![answers.recv().map_err(io::Error::other)?])))
 }
 
@@ -254,7 +254,7 @@ fn current_leader_does_not_repeat_a_look_at_a_silent_host() {
     let address = server.address();
     let silent = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let (detour, detours) = bounded(1);
-    let store = RedisStore::open("redis://redis.test").expect("a good URL");
+    let store = RedisStore::open("redis://redis.test?ephemeral=true").expect("a good URL");
     let store = store.with_resolver(move |_, _| Ok(vec![detours.try_recv().unwrap_or(address)]));
     let elector = Elector::builder(store, "g").candidate(false).start().expect("good options");
 
@@ -359,7 +359,7 @@ fn a_wrong_token_costs_one_call_of_the_function_and_is_a_permanent_error() {
 fn a_clone_with_another_function_does_not_inherit_the_last_result() {
     let servers = TokenServers::start(Topology::Server);
     let resolve = only_once(vec![servers.primaries[0].address()]);
-    let store = RedisStore::open("redis://redis.test").expect("a good URL");
+    let store = RedisStore::open("redis://redis.test?ephemeral=true").expect("a good URL");
     let store = store.with_resolver(move |_, _| resolve()).with_credentials(only_once(token(0)));
     let alive = client(&store, CAP);
     dispatch(&alive).expect("both functions succeed");

@@ -6,8 +6,8 @@ use std::{fs, process, thread};
 
 use harness::electors::{
     LONG, MS, Name, SAFE_TTL, attempts, builder, demotion, expect_configuration_errors, expect_listeners,
-    expiring, follows, holder, key_of, leads, long_lease, next, promoted, prompt_renewal, renews, renews_now,
-    settles, side_by_side, term_of, wait_for_errors,
+    expiring, follows, holder, key_of, known_group, leads, long_lease, next, promoted, prompt_renewal,
+    renews, renews_now, settles, side_by_side, term_of, wait_for_errors,
 };
 use harness::go::others_elect;
 use harness::procfs::our_threads;
@@ -118,9 +118,7 @@ fn an_instance_whose_server_is_down_at_its_start_says_so_and_leads_once_the_serv
 #[test]
 fn a_server_that_forgets_its_scripts_all_the_time_costs_nothing() {
     let mut server = Server::start();
-    let elector = long_lease(&format!("{}?ephemeral=true", server.url()), &unique_group("flush"))
-        .start()
-        .expect("good options");
+    let elector = long_lease(&server.url(), &unique_group("flush")).start().expect("good options");
     let mut admin = server.admin();
     let flush = || assert_eq!(server.command(&["SCRIPT", "FLUSH"]).text(), "OK");
     // In the second round the server has run each script before.
@@ -148,8 +146,8 @@ fn a_server_that_forgets_its_scripts_all_the_time_costs_nothing() {
 fn a_leader_whose_server_is_demoted_follows_the_name_to_the_new_one() {
     side_by_side(["yes", "no"], |serves_stale_data| {
         let (old, new) = (Server::start(), Server::start());
-        let name = Name::of(&old);
-        let group = unique_group("failover");
+        let name = Name::of(&old).plain();
+        let group = known_group(&mut old.admin(), "failover");
         let start = || name.builder(&group).ttl(SAFE_TTL).wait(200 * MS).start().expect("good options");
         let electors = [start(), start()];
         let first = eventually(CAP, || electors.iter().find_map(Elector::leadership).ok_or("nobody leads"));
@@ -241,7 +239,7 @@ fn nothing_that_was_given_up_is_sent_when_the_server_is_back() {
         let words: Vec<_> = line.split("\" \"").map(|word| word.trim_end_matches('"')).collect();
         let number = |at: usize| words[at].parse::<u64>().expect("a number");
         match (line.contains("] \"EVAL"), words.len()) {
-            (true, 14) => assert!(number(8) >= before + 10, "attempt {} had been given up", words[8]),
+            (true, 18) => assert!(number(8) >= before + 10, "attempt {} had been given up", words[8]),
             (true, 8..) => return assert!(number(6) > old, "{:?} had been given up", &words[5..]),
             _ => {}
         }

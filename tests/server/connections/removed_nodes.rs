@@ -12,7 +12,7 @@ fn nodes_that_are_down_or_were_removed_are_passed_over() {
     let mut down = [(); 4].map(|()| Server::start());
     down.iter_mut().for_each(Server::kill);
     let nodes = down.iter().chain([&first, &second, &working]).map(|node| node.address().to_string());
-    let url = format!("redis-cluster://{}", Vec::from_iter(nodes).join(","));
+    let url = format!("redis-cluster://{}?ephemeral=true", Vec::from_iter(nodes).join(","));
 
     let note = |_: &Context, (): ()| -> TaskResult { Ok(()) };
     let runner = TaskRunner::builder(&*url, "shop").call_limit(CAP).task("note", note).start();

@@ -194,7 +194,7 @@ fn every_node_of_a_cluster_gets_the_certificate_behind_a_swapped_link() {
     let args = [&ONLY_TLS[..], &["--cluster-enabled", "yes", "--tls-cluster", "yes"]].concat();
     let nodes = [(); 2].map(|()| secrets.server(&args));
     join(&nodes.each_ref().map(|node| (&node.server, node.tls_port)));
-    let url = format!("rediss-cluster://127.0.0.1:{}", nodes[0].tls_port);
+    let url = format!("rediss-cluster://127.0.0.1:{}?ephemeral=true", nodes[0].tls_port);
     survives_a_swap(&mut secrets, &url, &nodes[1].server, |secrets| {
         for node in &nodes {
             secrets.enforce(&node.server);
@@ -213,7 +213,7 @@ fn a_sentinel_and_its_primary_get_the_certificate_behind_a_swapped_link() {
     let lines = format!("sentinel monitor m 127.0.0.1 {} 2\n", primary.tls_port);
     let asks = ["--tls-auth-clients", "yes", "--tls-ca-cert-file", &secrets.accepted()];
     let mut sentinel = TlsServer::sentinel_with(&secrets.servers, &lines, &asks);
-    let url = format!("rediss-sentinel://127.0.0.1:{}/m", sentinel.tls_port);
+    let url = format!("rediss-sentinel://127.0.0.1:{}/m?ephemeral=true", sentinel.tls_port);
     survives_a_swap(&mut secrets, &url, &primary.server, |secrets| {
         // A Sentinel has no CONFIG SET.
         sentinel.server.restart();

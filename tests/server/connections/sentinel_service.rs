@@ -13,7 +13,8 @@ use taskrunner::runner::Client;
 use super::stale_sentinels::sentinel_of;
 
 fn store_at(service: &Proxy) -> RedisStore {
-    RedisStore::open(&format!("redis-sentinel://{}/{MASTER}", service.address())).expect("a good URL")
+    RedisStore::open(&format!("redis-sentinel://{}/{MASTER}?ephemeral=true", service.address()))
+        .expect("a good URL")
 }
 
 fn client_of(store: RedisStore) -> Client {

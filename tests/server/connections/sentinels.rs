@@ -115,7 +115,7 @@ fn the_first_call_after_a_sentinel_has_returned_succeeds() {
 fn a_clone_of_a_store_reaches_the_sentinels_with_its_own_settings() {
     let ([_primary, sentinel], []) = watched();
     let address = sentinel.address();
-    let store = RedisStore::sentinel(["redis://sentinel.test"], MASTER).expect("a good URL");
+    let store = RedisStore::sentinel(["redis://sentinel.test?ephemeral=true"], MASTER).expect("a good URL");
     let broken = store.with_resolver(|_, _| Err(io::Error::other("no such name")));
     let failing = Elector::builder(broken.clone(), "a").start().expect("good options");
     eventually(CAP, || failing.status().last_error.ok_or("no attempt"));
@@ -127,13 +127,15 @@ fn a_clone_of_a_store_reaches_the_sentinels_with_its_own_settings() {
 #[test]
 fn a_stop_reports_that_the_first_look_up_of_a_sentinel_hangs() {
     let gate = Gate::new();
-    let store = RedisStore::sentinel(["redis://sentinel.test"], MASTER).expect("a good URL").with_resolver({
-        let gate = gate.clone();
-        move |_, _| {
-            gate.pass().ok();
-            Err(io::Error::other("no such name"))
-        }
-    });
+    let store = RedisStore::sentinel(["redis://sentinel.test?ephemeral=true"], MASTER)
+        .expect("a good URL")
+        .with_resolver({
+            let gate = gate.clone();
+            move |_, _| {
+                gate.pass().ok();
+                Err(io::Error::other("no such name"))
+            }
+        });
     let elector = Elector::builder(store, "g").ttl(500 * MS).start().expect("good options");
     gate.hold(|| _ = elector.stop().expect_err("a thread is left"));
 }

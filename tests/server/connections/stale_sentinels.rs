@@ -332,7 +332,7 @@ fn check_names_a_disagreement_and_keeps_its_exit_status() {
     assert!(text.contains(&format!("{} ranks highest", split.real.address())), "{text}");
     assert!(text.lines().next().is_some_and(|first| first.ends_with("but see the warning below")), "{text}");
     let text = check("--group=g", &split.proxies[1..]);
-    assert!(!text.contains("Sentinel") && !text.contains("warning"), "{text}");
+    assert!(!text.contains("disagree") && text.contains("fewer than three Sentinels"), "{text}");
 }
 
 #[test]

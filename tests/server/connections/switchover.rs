@@ -64,7 +64,7 @@ impl App {
     }
 }
 
-fn primary_and_replica() -> (Server, Server) {
+pub(super) fn primary_and_replica() -> (Server, Server) {
     let (primary, replica) = (Server::with(&ARGS), Server::with(&ARGS));
     replica.command(&["REPLICAOF", "127.0.0.1", &primary.port().to_string()]);
     wait_for_replicas(&primary, 1);
@@ -72,7 +72,7 @@ fn primary_and_replica() -> (Server, Server) {
 }
 
 /// A Sentinel whose user `watch` has the permissions that the guide gives.
-fn sentinel_of(primary: &Server) -> Server {
+pub(super) fn sentinel_of(primary: &Server) -> Server {
     let port = primary.port();
     let sentinel = Server::configured(&format!("sentinel monitor m 127.0.0.1 {port} 1\n"), &["--sentinel"]);
     let acl = "ACL SETUSER watch on >pw -@all +sentinel|get-master-addr-by-name +sentinel|master";
@@ -81,13 +81,16 @@ fn sentinel_of(primary: &Server) -> Server {
 }
 
 fn store_of(sentinels: &[&Server]) -> RedisStore {
-    RedisStore::sentinel(sentinels.iter().map(|it| format!("redis://watch:pw@{}", it.address())), "m")
-        .expect("a good URL")
+    RedisStore::sentinel(
+        sentinels.iter().map(|it| format!("redis://watch:pw@{}?ephemeral=true", it.address())),
+        "m",
+    )
+    .expect("a good URL")
 }
 
 fn store_by_name(addresses: &Arc<Mutex<Vec<SocketAddr>>>) -> RedisStore {
     let addresses = Arc::clone(addresses);
-    RedisStore::open("redis://primary.test")
+    RedisStore::open("redis://primary.test?ephemeral=true")
         .expect("a good URL")
         .with_resolver(move |_, _| Ok(addresses.lock().expect("no panic").clone()))
 }
@@ -336,7 +339,7 @@ fn on_a_cluster_a_leader_verifies_its_lease_when_the_node_that_has_it_drops_its_
     join(&nodes.each_ref().map(|node| (node, node.port())));
     let key = key_of("job");
     let owner = usize::from(nodes[0].command(&["CLUSTER", "KEYSLOT", &key]).int() >= 8192);
-    let url = format!("redis-cluster://{}", nodes[1 - owner].address());
+    let url = nodes[1 - owner].cluster_url();
     let elector = long_lease(&url, "job").start().expect("good options");
     let term = leads(&elector);
     let mut admin = nodes[owner].admin();
@@ -384,11 +387,13 @@ fn a_stop_waits_for_a_look_up_that_is_only_slow() {
     side_by_side([false, true], |is_sharded| {
         let (server, (began, looking_up)) = (Server::start(), crossbeam_channel::unbounded());
         let address = server.address();
-        let store = RedisStore::open("redis://redis.test").expect("a good URL").with_resolver(move |_, _| {
-            began.send(()).ok();
-            std::thread::sleep(300 * MS);
-            Ok(vec![address])
-        });
+        let store = RedisStore::open("redis://redis.test?ephemeral=true").expect("a good URL").with_resolver(
+            move |_, _| {
+                began.send(()).ok();
+                std::thread::sleep(300 * MS);
+                Ok(vec![address])
+            },
+        );
         let stop: Box<dyn Fn() -> _> = if is_sharded {
             let shards = Shards::builder(store, "job", ["a"]).start().expect("good options");
             wait_until(|| shards.leadership("a").is_some());

@@ -27,7 +27,7 @@ fn a_server_that_proves_its_name_or_its_address_is_led_by_with_tls_1_2_and_1_3()
     let authority = Authority::new();
     for version in ["TLSv1.2", "TLSv1.3"] {
         let server = TlsServer::start(&authority, &["--tls-protocols", version]);
-        for url in [server.url(), format!("valkeys://localhost:{}/3", server.tls_port)] {
+        for url in [server.url(), format!("valkeys://localhost:{}/3?ephemeral=true", server.tls_port)] {
             let elector = tls_builder(&url, trusting(&authority), &unique_group("name")).start();
             let elector = elector.expect("good options");
             elector.wait_for_leadership(CAP).unwrap_or_else(|error| panic!("{url}: {}", error));
@@ -143,8 +143,11 @@ fn a_connection_that_is_closed_during_the_handshake_may_be_a_proxys() {
         }
     });
     for (url, fact) in [
-        (format!("redis://{address}"), "closed the connection during the handshake"),
-        (format!("rediss://{address}#insecure"), "closed the connection during the TLS handshake"),
+        (format!("redis://{address}?ephemeral=true"), "closed the connection during the handshake"),
+        (
+            format!("rediss://{address}?ephemeral=true#insecure"),
+            "closed the connection during the TLS handshake",
+        ),
     ] {
         let error = eventually(CAP, || match inspect(&url, "g") {
             Err(error) if error.to_string().contains(fact) => Ok(error),
@@ -162,7 +165,7 @@ fn a_port_that_speaks_otherwise_than_the_url_says_is_told() {
     }
     let authority = Authority::new();
     let server = TlsServer::start(&authority, &[]);
-    let plain_to_tls = format!("redis://127.0.0.1:{}/", server.tls_port);
+    let plain_to_tls = format!("redis://127.0.0.1:{}/?ephemeral=true", server.tls_port);
     let elector =
         Elector::builder(RedisStore::open(&plain_to_tls).expect("a good url"), unique_group("plain"));
     let elector = elector.wait(100 * MS).start().expect("good options");
@@ -173,7 +176,7 @@ fn a_port_that_speaks_otherwise_than_the_url_says_is_told() {
         assert!(chain.contains("TLS") && chain.contains("rediss://"), "{chain}");
     }
     // A server without TLS reads lines, and answers only once it has received a whole one.
-    let tls_to_plain = format!("rediss://127.0.0.1:{}/", server.server.port());
+    let tls_to_plain = format!("rediss://127.0.0.1:{}/?ephemeral=true", server.server.port());
     let elector = tls_builder(&tls_to_plain, trusting(&authority), &unique_group("tls"));
     let elector = elector.ttl(600 * MS).wait(100 * MS).start().expect("good options");
     // After a stall, connecting may time out before the handshake does.
@@ -191,7 +194,12 @@ fn a_port_that_speaks_otherwise_than_the_url_says_is_told() {
             stream.read(&mut [0; 1024]).and_then(|_| stream.write_all(b"-ERR what?\r\n")).ok();
         }
     });
-    expect_refused("no TLS", &format!("rediss://{other}/"), trusting(&authority), &["does not speak TLS"]);
+    expect_refused(
+        "no TLS",
+        &format!("rediss://{other}/?ephemeral=true"),
+        trusting(&authority),
+        &["does not speak TLS"],
+    );
 }
 
 #[test]

@@ -41,7 +41,8 @@ fn two_nodes(rights: &[&str]) -> [Server; 2] {
 
 /// A store that knows the first node of the cluster, and logs in everywhere as the same user.
 fn cluster(nodes: &[Server; 2]) -> RedisStore {
-    RedisStore::open(&format!("redis-cluster://svc:svc@{}", nodes[0].address())).expect("a good url")
+    RedisStore::open(&format!("redis-cluster://svc:svc@{}?ephemeral=true", nodes[0].address()))
+        .expect("a good url")
 }
 
 fn of_cluster() -> Vec<&'static str> {
@@ -252,7 +253,7 @@ fn a_user_of_a_sentinel_needs_one_right_and_has_nothing_to_do_with_the_servers_u
     servers.iter().for_each(|server| only_svc(server, &rights()));
     set_user(&sentinel, "watch", &OF_SENTINEL);
     assert_eq!(sentinel.command(&["ACL", "SETUSER", "default", "-sentinel"]).text(), "OK");
-    let url = |login: &str| format!("redis://{login}{}", sentinel.address());
+    let url = |login: &str| format!("redis://{login}{}?ephemeral=true", sentinel.address());
     let store =
         |login| RedisStore::sentinel([url(login)], "mymaster").expect("a good url").with_credentials(svc);
     for (login, part) in [("", "sentinel"), ("watch:wrong@", "WRONGPASS"), ("svc:svc@", "WRONGPASS")] {
@@ -277,7 +278,7 @@ fn a_cluster_that_has_tls_only_is_led_in_on_every_node_and_taken_over_in_after_a
     let nodes = [(); 2].map(|()| TlsServer::start(&authority, &args));
     join(&nodes.each_ref().map(|node| (&node.server, node.tls_port)));
     nodes.iter().for_each(|node| only_svc(&node.server, &rights()));
-    let url = format!("rediss-cluster://svc:svc@127.0.0.1:{}", nodes[0].tls_port);
+    let url = format!("rediss-cluster://svc:svc@127.0.0.1:{}?ephemeral=true", nodes[0].tls_port);
     let (certificate, key) = authority.sign(&["client"], Validity::Now);
     let tls = trusting(&authority).with_client_certificate(certificate, key).expect("they belong together");
     let store = RedisStore::open(&url).expect("a good url").with_tls(tls);
@@ -309,7 +310,7 @@ fn sentinels_that_have_tls_only_lead_to_a_primary_that_has_too_and_to_the_next_o
     let sentinel = TlsServer::sentinel(&authority, &lines);
     knows_the_replica(&sentinel.server);
     servers.iter().for_each(|server| only_svc(&server.server, &rights()));
-    let url = format!("rediss://127.0.0.1:{}", sentinel.tls_port);
+    let url = format!("rediss://127.0.0.1:{}?ephemeral=true", sentinel.tls_port);
     let store = RedisStore::sentinel([&url], "mymaster").expect("a good url");
     let store = store.with_tls(trusting(&authority)).with_credentials(svc);
     survives_the_primary(&store, &mut servers[0].server, &sentinel.server);

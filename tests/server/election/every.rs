@@ -152,7 +152,8 @@ fn a_success_far_in_the_future_does_not_stop_the_job() {
 fn different_jobs_in_one_group_are_warned_of_unless_their_databases_differ() {
     in_own_process(|| {
         let (server, logged) = (Server::start(), warnings());
-        let in_database = |number| long_lease(&format!("redis://{}/{number}", server.address()), "shop");
+        let in_database =
+            |number| long_lease(&format!("redis://{}/{number}?ephemeral=true", server.address()), "shop");
         let _apart = [start(in_database(0), DECADE), start(in_database(1), DECADE / 2)];
         assert_eq!(logged.with("a group of its own").len(), 0);
         let _starving = start(in_database(0), DECADE / 2);

@@ -15,7 +15,7 @@ pub(crate) fn login(server: &Server, user: &str, commands: &str) -> String {
     let keys = prefix::acl("~taskrunner:leader:* ~{taskrunner:leader:* &taskrunner:leader:*");
     let line = format!("ACL SETUSER {user} on >secret resetchannels -@all {keys} {commands}");
     assert_eq!(server.command(&Vec::from_iter(line.split(' '))).text(), "OK");
-    format!("redis://{user}:secret@{}", server.address())
+    format!("redis://{user}:secret@{}?ephemeral=true", server.address())
 }
 
 #[test]

@@ -2,14 +2,15 @@
 
 use std::time::Duration;
 
+use harness::command_line::taskrunner;
 use harness::electors::{
     LONG, MS, builder, expect_listeners, follows, holder, leads, long_lease, patient, renews_now,
     side_by_side, term_field, term_of,
 };
 use harness::replicas::{Replicas, acknowledge, ok};
 use harness::warnings::warnings;
-use harness::{CAP, Proxy, Server, eventually, in_own_process, wait_until};
-use taskrunner::election::Elector;
+use harness::{CAP, Proxy, Server, eventually, in_own_process, run, wait_until};
+use taskrunner::election::{Elector, inspect};
 
 /// A leader that cannot notice a loss until its link passes again.
 struct CutOff {
@@ -20,8 +21,9 @@ struct CutOff {
 
 impl CutOff {
     fn start(server: &Server) -> Self {
+        lead_and_stop(server);
         let link = Proxy::to(server);
-        let elector = long_lease(&link.url(), "job").start().expect("good options");
+        let elector = long_lease(&link.plain_url(), "job").start().expect("good options");
         let token = leads(&elector).token();
         expect_listeners(&mut server.admin(), elector.key(), 1);
         link.hold();
@@ -79,7 +81,7 @@ fn a_standby_does_not_win_a_lease_that_was_lost_with_its_record() {
     side_by_side([Server::restart, flush, |server: &mut Server| evict(server, "allkeys-lru")], |lose| {
         let mut server = Server::start();
         let leader = CutOff::start(&server);
-        let standby = standby(&server.url());
+        let standby = standby(&server.plain_url());
         follows(&standby);
         lose(&mut server);
         leader.outlasts(&standby, &server);
@@ -87,11 +89,61 @@ fn a_standby_does_not_win_a_lease_that_was_lost_with_its_record() {
 }
 
 #[test]
+fn a_new_process_does_not_win_a_lease_that_was_lost_with_its_record() {
+    side_by_side([Server::restart, flush, |server: &mut Server| evict(server, "allkeys-lru")], |lose| {
+        let mut server = Server::start();
+        let leader = CutOff::start(&server);
+        lose(&mut server);
+        leader.outlasts(&standby(&server.plain_url()), &server);
+    });
+}
+
+#[test]
+fn everybody_waits_for_the_ttl_that_a_standby_has_seen() {
+    let mut server = Server::start();
+    let leader = CutOff::start(&server);
+    let hasty = patient(builder(&server.plain_url(), "job").ttl(100 * MS).wait(50 * MS));
+    let hasty = hasty.start().expect("good options");
+    follows(&hasty);
+    flush(&mut server);
+    let parked_for = || inspect(&server.url(), "job").expect("an answer").remaining;
+    wait_until(|| parked_for().is_some());
+    assert!(parked_for() > Some(LONG / 2));
+    leader.outlasts(&hasty, &server);
+}
+
+#[test]
+fn status_explains_a_parked_lease_and_forget_does_not_end_the_wait() {
+    let server = Server::start();
+    let leader = CutOff::start(&server);
+    server.command(&["DEL", leader.elector.key()]);
+    let command = |name| run(&mut taskrunner(&[name, "--group", "job", "--redis", &server.plain_url()]));
+    let status = String::from_utf8(command("status").stdout).expect("text");
+    assert!(status.contains(" ms, because Redis may have lost a lease"), "{status}");
+
+    assert!(command("forget").status.success());
+    let standby = standby(&server.plain_url());
+    server.runs_scripts(3);
+    assert!(!standby.is_leader());
+    leader.link.pass();
+}
+
+#[test]
+fn a_single_try_waits_out_a_new_server() {
+    let server = Server::start();
+    let url = server.plain_url();
+    let output = run(&mut taskrunner(&[
+        "run", "--group", "job", "--ttl", "2s", "--try", "--redis", &url, "--", "echo", "ran",
+    ]));
+    assert_eq!((output.status.code(), &*output.stdout), (Some(0), &b"ran\n"[..]), "{output:?}");
+}
+
+#[test]
 fn a_new_process_does_not_win_a_lease_that_was_evicted() {
     let server = Server::start();
     let leader = CutOff::start(&server);
     evict(&server, "volatile-lru");
-    let standby = standby(&server.url());
+    let standby = standby(&server.plain_url());
     leader.outlasts(&standby, &server);
 
     leader.elector.stop().expect("it releases");
@@ -105,14 +157,14 @@ fn a_new_process_does_not_win_after_a_restart_from_an_older_snapshot() {
     ok(&server, &["SAVE"]);
     let leader = CutOff::start(&server);
     server.restart();
-    leader.outlasts(&standby(&server.url()), &server);
+    leader.outlasts(&standby(&server.plain_url()), &server);
 }
 
 #[test]
 fn a_record_that_begins_with_a_loss_names_its_server() {
     let mut server = Server::start();
     let leader = CutOff::start(&server);
-    let standby = standby(&server.url());
+    let standby = standby(&server.plain_url());
     follows(&standby);
     flush(&mut server);
     // A snapshot of this record could otherwise return unnoticed.
@@ -128,7 +180,7 @@ fn a_new_process_does_not_win_on_a_promoted_replica_that_lagged() {
     servers.cut(0);
     let leader = CutOff::start(&servers.master);
     servers.promote(0);
-    leader.outlasts(&standby(&servers.replica(0).url()), servers.replica(0));
+    leader.outlasts(&standby(&servers.replica(0).plain_url()), servers.replica(0));
 }
 
 #[test]
@@ -159,9 +211,9 @@ fn a_standby_takes_over_once_the_lost_lease_has_ended() {
         patient(builder(url, "job").ttl(Duration::from_secs(2)).wait(50 * MS)).start().expect("good options")
     };
     let link = Proxy::to(&server);
-    let leader = start(&link.url());
+    let leader = start(&link.plain_url());
     leads(&leader);
-    let standby = start(&server.url());
+    let standby = start(&server.plain_url());
     wait_until(|| standby.status().leader.is_some());
     link.hold();
     flush(&mut server);
@@ -187,7 +239,7 @@ fn the_wait_after_a_restart_counts_from_the_restart() {
     wait_until(|| !is_young(server.command(&["INFO", "server"]).text()));
 
     let before_attempt = now_ms(&server);
-    let _standby = standby(&server.url());
+    let _standby = standby(&server.plain_url());
     wait_until(|| server.command(&["HEXISTS", &term_of(&key), "lost_at"]).int() == 1);
     let lost_at = term_field(&mut server.admin(), &key, "lost_at");
     assert!(
@@ -200,7 +252,7 @@ fn the_wait_after_a_restart_counts_from_the_restart() {
 fn an_ephemeral_server_has_a_leader_right_after_a_flush() {
     let mut server = Server::start();
     let leader = CutOff::start(&server);
-    let standby = standby(&format!("{}?ephemeral=true", server.url()));
+    let standby = standby(&server.url());
     follows(&standby);
     flush(&mut server);
     assert!(leads(&standby).token() > leader.token);
@@ -210,7 +262,7 @@ fn an_ephemeral_server_has_a_leader_right_after_a_flush() {
 #[test]
 fn on_an_ephemeral_server_a_restored_lease_is_handed_over_at_once() {
     let mut server = Server::start();
-    let url = format!("{}?ephemeral=true", server.url());
+    let url = server.url();
     let leader = long_lease(&url, "job").start().expect("good options");
     let token = leads(&leader).token();
     flush(&mut server);
@@ -224,7 +276,7 @@ fn the_leader_and_the_standby_each_log_the_loss_once() {
     in_own_process(|| {
         let (logged, mut server) = (warnings(), Server::start());
         let leader = CutOff::start(&server);
-        let standby = standby(&server.url());
+        let standby = standby(&server.plain_url());
         follows(&standby);
         flush(&mut server);
         leader.outlasts(&standby, &server);

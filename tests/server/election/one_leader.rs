@@ -124,7 +124,7 @@ fn two_databases_elect_separately_and_a_key_appears_in_its_own_only() {
     let mut admins = [server.admin(), server.admin()];
     assert_eq!(admins[1].command(&["SELECT", "3"]).text(), "OK");
     let electors = ["0", "3"].map(|database| {
-        long_lease(&format!("{}{database}", server.url()), &group).start().expect("good options")
+        long_lease(&format!("{}&db={database}", server.url()), &group).start().expect("good options")
     });
     let terms = electors.each_ref().map(leads);
     let expect_own_keys = |admins: &mut [Admin; 2]| {

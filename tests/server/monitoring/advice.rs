@@ -88,7 +88,7 @@ fn printed(server: &Server, arguments: &str) -> String {
 fn the_printed_steps_to_an_append_only_file_keep_all_data() {
     // A lease and a queue each have their own finding.
     for (command, risk) in
-        [("check --group shop", "can lose the lease"), ("problems --group shop", "can lose tasks")]
+        [("check --group shop", "can lose the group's record"), ("problems --group shop", "can lose tasks")]
     {
         let shared = SharedServer::start();
         let output = printed(&shared.server, command);

@@ -58,7 +58,7 @@ fn a_safe_server_has_no_problem_and_neither_it_nor_the_election_notices_the_chec
 fn each_setting_that_endangers_a_lease_is_found_with_what_to_do() {
     let limit = ["--maxmemory", "100mb", "--maxmemory-policy"];
     let cases: [(&[&str], &[&str]); 4] = [
-        (&["--appendonly", "no"], &["persistence: ", "appendonly to yes", "--strict 0"]),
+        (&["--appendonly", "no"], &["persistence: ", "appendonly to yes"]),
         (&["--appendonly", "no", "--save", "60 1"], &["persistence: "]),
         (
             &[&SAFE[..], &limit, &["volatile-ttl"]].concat(),
@@ -95,7 +95,7 @@ fn replicas_and_missing_persistence_are_no_problem_once_the_group_is_strict() {
     let servers = Replicas::start(1);
     let (url, group) = (servers.master.url(), unique_group("strict"));
     let found = problems(&url, &group);
-    assert!(found.len() == 2 && found.iter().all(|problem| problem.contains("--strict 1")), "{found:?}");
+    assert!(found.len() == 2 && found[1].contains("--strict 1"), "{found:?}");
     let strict = Strict::replicas(1).longest_ttl(600 * MS);
     let elector = expiring(&url, &group, 600 * MS).strict(strict).start();
     let elector = elector.expect("good options");
@@ -179,10 +179,10 @@ found no problem for the lease of group example
     server.command(&["CONFIG", "SET", "appendonly", "no"]);
     let endangered = "\
 found 1 problem for the lease of group example
-  persistence  a restart can lose the lease: the append-only file is off
+  persistence  a restart can lose the group's record, such as its last run: the append-only file is off
                -> on each running server, run `CONFIG SET appendonly yes`; wait until `INFO persistence` shows \
 aof_enabled:1, aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; only then set \
-appendonly to yes in its configuration (if you do that first, Redis restarts without its data); or use strict mode (taskrunner run --strict 0)
+appendonly to yes in its configuration (if you do that first, Redis restarts without its data)
 also looked at
   rights       this user has all that an election needs
   eviction     Redis deletes no lease to free memory

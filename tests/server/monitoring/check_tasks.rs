@@ -111,7 +111,7 @@ fn it_passes_with_sentinel_and_prints_json() {
 fn it_passes_on_a_cluster() {
     let nodes = [(); 2].map(|()| Server::with(&["--cluster-enabled", "yes"]));
     cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
-    exits(start(&format!("redis-cluster://{}", nodes[0].address()), &[]), 0);
+    exits(start(&nodes[0].cluster_url(), &[]), 0);
     assert_eq!(nodes.each_ref().map(keys).concat(), [""; 0]);
 }
 

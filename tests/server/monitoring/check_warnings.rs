@@ -28,7 +28,7 @@ fn join(nodes: &[Server]) {
 
 fn url_of(seeds: &[Server]) -> String {
     let addresses = Vec::from_iter(seeds.iter().map(|seed| seed.address().to_string()));
-    format!("redis-cluster://{}", addresses.join(","))
+    format!("redis-cluster://{}?ephemeral=true", addresses.join(","))
 }
 
 #[test]

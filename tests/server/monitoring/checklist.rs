@@ -204,6 +204,6 @@ fn check_sees_whether_a_crontab_is_strict() {
     site.answers("plain/backup", "status --check", 0, "");
     for job in ["", "/backup"] {
         site.answers(&format!("strict{job}"), "check", 0, "strict mode prevents two leaders");
-        site.answers(&format!("plain{job}"), "check", 3, "or use strict mode");
+        site.answers(&format!("plain{job}"), "check", 3, "the append-only file is off");
     }
 }

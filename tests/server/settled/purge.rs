@@ -50,7 +50,7 @@ impl Shop {
     fn on_a_cluster() -> Self {
         let node = Server::with(&["--cluster-enabled", "yes"]);
         cluster::join(&[(&node, node.port())]);
-        Self::on(format!("redis-cluster://{}", node.address()), node)
+        Self::on(node.cluster_url(), node)
     }
 
     fn on(url: String, server: Server) -> Self {

@@ -154,8 +154,7 @@ fn a_server_without_memory_refuses_the_rest_and_the_error_says_so() {
 #[ignore = "slow"]
 fn on_a_cluster_many_tasks_are_dispatched_too_and_unique_ones_refused() {
     let nodes = nodes::<3>();
-    let client = Client::builder(format!("redis-cluster://{}", nodes[0].address()), unique_group("bulk"))
-        .call_limit(CAP);
+    let client = Client::builder(nodes[0].cluster_url(), unique_group("bulk")).call_limit(CAP);
     let client = client.connect().expect("good options");
     let (plain, one) = (Task::<u32>::new("note"), Task::<u32>::new("one").unique_by(MINUTE, u32::to_string));
     assert!(plain.dispatch_many(&client, 0..1500).iter().all(Result::is_ok));

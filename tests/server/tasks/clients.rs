@@ -19,7 +19,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 fn cluster() -> (Server, String) {
     let node = Server::with(&["--cluster-enabled", "yes"]);
     join(&[(&node, node.port())]);
-    let url = format!("redis-cluster://{}", node.address());
+    let url = node.cluster_url();
     (node, url)
 }
 

@@ -27,7 +27,7 @@ const BACKOFF: Duration = Duration::from_millis(100);
 /// Three nodes without replicas, and their URL.
 fn three_nodes() -> ([Server; 3], String) {
     let nodes = nodes();
-    let url = format!("redis-cluster://{}", nodes[0].address());
+    let url = nodes[0].cluster_url();
     (nodes, url)
 }
 
@@ -396,7 +396,7 @@ impl Apart {
     }
 
     fn url(&self) -> String {
-        format!("redis-cluster://{},{}", self.nodes[0].address(), self.nodes[1].address())
+        format!("redis-cluster://{},{}?ephemeral=true", self.nodes[0].address(), self.nodes[1].address())
     }
 
     /// Unlike the runners, it has no call that must time out.
@@ -567,7 +567,7 @@ impl Lossy {
         let server = Server::with(&["--cluster-enabled", "yes"]);
         join(&[(&server, server.port())]);
         let proxy = Proxy::to(&server);
-        let url = format!("redis-cluster://{}", proxy.address());
+        let url = format!("redis-cluster://{}?ephemeral=true", proxy.address());
         let client = Client::builder(url, unique_group(test)).queue(queue()).task(unique());
         let client = client.call_limit(Duration::from_secs(10)).connect().expect("a good description");
         // It is connected, and has asked for all there is to ask for.

@@ -341,7 +341,7 @@ fn check_on_a_server(queues: u32) {
 
 fn check_on_a_cluster(queues: u32) {
     let [node] = hosted::nodes();
-    check_table(&node, &format!("redis+cluster://127.0.0.1:{}", node.port()), queues);
+    check_table(&node, &format!("redis+cluster://127.0.0.1:{}?ephemeral=true", node.port()), queues);
 }
 
 #[test]

@@ -39,18 +39,17 @@ fn a_sharded_proxy_works_through_the_url_that_its_error_names() {
     let proxy = sharded_proxy(&node);
     let port = proxy.address.port();
     let task = Task::<u32>::new("note").unique(HOUR).backoff(|_| Duration::ZERO);
-    let client =
-        Client::builder(format!("redis://127.0.0.1:{port}"), "shop").connect().expect("valid options");
+    let client = Client::builder(format!("redis://127.0.0.1:{port}?ephemeral=true"), "shop")
+        .connect()
+        .expect("valid options");
     let error = task.dispatch(&client, &1).expect_err("the keys are in two slots").to_string();
     assert!(error.contains("CROSSSLOT") && error.contains("redis-cluster://"), "{error}");
     let (ran, attempts) = unbounded();
-    let runner = TaskRunner::builder(format!("redis-cluster://127.0.0.1:{port}"), "shop").task(
-        &task,
-        move |context, _| {
+    let runner = TaskRunner::builder(format!("redis-cluster://127.0.0.1:{port}?ephemeral=true"), "shop")
+        .task(&task, move |context, _| {
             ran.send(context.attempt()).ok();
             if context.attempt() == 1 { Err("no luck") } else { Ok(()) }
-        },
-    );
+        });
     let runner = runner.start().expect("it starts");
     task.dispatch_after(runner.client(), &1, Duration::ZERO).expect("it is dispatched");
     assert_eq!([(); 2].map(|()| attempts.recv_timeout(CAP)), [Ok(1), Ok(2)]);
@@ -88,7 +87,7 @@ fn no_command_has_3000_arguments_however_many_tasks_there_are_or_fail() {
 #[ignore = "slow"]
 fn running_tasks_keep_their_heartbeats_while_their_slot_migrates() {
     let nodes = nodes::<2>();
-    let url = format!("redis-cluster://{}", nodes[0].address());
+    let url = nodes[0].cluster_url();
     let (began, attempts) = unbounded();
     let runner = TaskRunner::builder(url, "shop")
         .call_limit(CAP)

@@ -128,7 +128,7 @@ fn the_documented_acl_of_a_producer_is_enough() -> TaskResult {
     let server = Server::start();
     let rules = "resetchannels -@all ~taskrunner:* ~g:queue* &taskrunner:* +eval +xadd +set +del +time +zadd +zrem +publish";
     set_user(&server, "app", &Vec::from_iter(rules.split(' ')));
-    let client = client_at(&format!("redis://app:app@127.0.0.1:{}", server.port()));
+    let client = client_at(&format!("redis://app:app@127.0.0.1:{}?ephemeral=true", server.port()));
     for task in &kinds()[..2] {
         assert_eq!(keyed(task, &client, "a").send(&1)?, keyed(task, &client, "a").send(&1)?);
         assert_eq!(

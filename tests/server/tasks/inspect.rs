@@ -45,7 +45,7 @@ impl Shop {
     fn on_a_server_and_a_cluster(test: impl Fn(&Self)) {
         test(&Self::new());
         let [node] = nodes();
-        test(&Self::on(format!("redis-cluster://{}", node.address()), node));
+        test(&Self::on(node.cluster_url(), node));
     }
 
     /// A task that hangs ends when the sender is dropped. Every second attempt succeeds.

@@ -313,7 +313,8 @@ impl ReplacedWorker {
     }
 
     fn builder(port: u16) -> Builder {
-        runner_at(&format!("redis-cluster://127.0.0.1:{port}")).queue(Queue::default().reclaim_delay(RECLAIM))
+        runner_at(&format!("redis-cluster://127.0.0.1:{port}?ephemeral=true"))
+            .queue(Queue::default().reclaim_delay(RECLAIM))
     }
 }
 
@@ -364,7 +365,7 @@ fn the_other_queues_go_on_while_all_workers_wait_for_one_node() -> TaskResult {
 
     let ((succeed, runs), gate) = (noting::<()>(), Gate::new());
     let note = Task::<()>::new("note").queue(healthy.as_str());
-    let builder = TaskRunner::builder(format!("redis-cluster://{}", nodes[0].address()), "shop")
+    let builder = TaskRunner::builder(nodes[0].cluster_url(), "shop")
         .queue(Queue::named(silent).reclaim_delay(RECLAIM))
         .add_queue(healthy.as_str())
         .workers(WORKERS as u32)

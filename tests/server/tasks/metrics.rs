@@ -183,7 +183,7 @@ fn a_stop_leaves_the_queues_of_healthy_nodes_while_another_node_hangs() {
     let (hung, healthy) = (on(0), on(1));
     nodes[1].command(&["XADD", &healthy, "*", "payload", r#"{"task_name":"hang","payload":null}"#]);
     let (_release, released) = bounded::<()>(0);
-    let runner = TaskRunner::builder(format!("redis-cluster://{}", nodes[1].address()), "shop")
+    let runner = TaskRunner::builder(nodes[1].cluster_url(), "shop")
         .queue(Queue::named(hung))
         .add_queue(&*healthy)
         .call_limit(Duration::from_secs(1))

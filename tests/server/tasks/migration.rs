@@ -69,7 +69,7 @@ impl Shop {
         let mut url = server.url();
         if is_cluster {
             join(&[(&server, server.port())]);
-            url = format!("redis-cluster://{}", server.address());
+            url = server.cluster_url();
         }
         let shop = Self { server, url };
         groups.iter().for_each(|group| _ = shop.run(&format!("XGROUP CREATE {OLD} {group} 0-0 MKSTREAM")));

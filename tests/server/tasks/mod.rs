@@ -275,12 +275,13 @@ pub(crate) fn abandon_all_entries(fixture: &QueueFixture) {
 fn on_server_and_cluster(test: impl Fn(&Server, &str) -> TaskResult) {
     let (server, [node]) = (Server::start(), hosted::nodes());
     test(&server, &server.url()).expect("it passes on a server");
-    test(&node, &format!("redis+cluster://127.0.0.1:{}", node.port())).expect("it passes on a cluster");
+    test(&node, &format!("redis+cluster://127.0.0.1:{}?ephemeral=true", node.port()))
+        .expect("it passes on a cluster");
 }
 
 /// The same kind of URL, for a proxy at this port.
 fn url_at(url: &str, port: u16) -> String {
-    format!("{}:{port}", url.rsplit_once(':').expect("a port").0)
+    format!("{}:{port}?ephemeral=true", url.rsplit_once(':').expect("a port").0)
 }
 
 fn client_at(url: &str) -> Client {

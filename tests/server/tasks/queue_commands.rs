@@ -53,7 +53,7 @@ impl Shop {
     fn spawn(&self, command: &mut Command) -> Running {
         command
             .env("PROGRAM", env!("CARGO_BIN_EXE_taskrunner"))
-            .env("REDIS_URL", self.0.url())
+            .env("REDIS_URL", self.0.plain_url())
             .env_remove("RUST_LOG");
         Running(Process::capture(command.stdin(Stdio::piped())))
     }

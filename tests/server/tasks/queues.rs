@@ -16,7 +16,7 @@ const NAMES: [&str; 3] = ["urgent", "queue", "bulk"];
 fn on_a_server_and_a_cluster(test: impl Fn(&str)) {
     test(&Server::start().url());
     let nodes = nodes::<2>();
-    test(&format!("redis-cluster://{}", nodes[0].address()));
+    test(&nodes[0].cluster_url());
 }
 
 fn three_queues(url: &str) -> Builder {
@@ -177,7 +177,8 @@ fn on_a_cluster_a_burst_of_long_tasks_gets_the_idle_workers_by_priority() {
         began.send(queue).ok();
         context.sleep(CAP)
     };
-    let builder = three_queues(&format!("redis-cluster://{}", proxy.address())).strict_priority();
+    let builder =
+        three_queues(&format!("redis-cluster://{}?ephemeral=true", proxy.address())).strict_priority();
     let builder = builder.call_limit(CAP).workers(WORKERS as u32);
     let _runner = builder.task("note", work).start().expect("it starts");
     let blocked = || node.command(&["CLIENT", "LIST"]).text().matches("flags=b").count();
@@ -185,7 +186,7 @@ fn on_a_cluster_a_burst_of_long_tasks_gets_the_idle_workers_by_priority() {
 
     proxy.hold();
     for queue in ["urgent", "bulk"] {
-        fill(&format!("redis-cluster://{}", node.address()), queue, 100);
+        fill(&node.cluster_url(), queue, 100);
     }
     proxy.delay(Duration::from_millis(5));
     // The watcher of `bulk` takes one task. The fetcher may take a few more before it has heard of the others.
@@ -268,7 +269,7 @@ fn a_broken_queue_holds_up_no_other_and_ten_queues_need_no_more_connections() {
 #[test]
 fn a_node_that_hangs_costs_the_queues_of_other_nodes_nothing() {
     let nodes = nodes::<2>();
-    let url = format!("redis-cluster://{},{}", nodes[0].address(), nodes[1].address());
+    let url = format!("redis-cluster://{},{}?ephemeral=true", nodes[0].address(), nodes[1].address());
     let node_of = |name: &str| {
         usize::from(nodes[0].command(&["CLUSTER", "KEYSLOT", &format!("shop:{name}")]).int() >= 8192)
     };

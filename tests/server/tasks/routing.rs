@@ -23,7 +23,7 @@ const REGISTRY: &str = "taskrunner:shop:queues";
 fn on_a_server_and_a_cluster(test: impl Fn(&str)) {
     test(&Server::start().url());
     let nodes = nodes::<2>();
-    test(&format!("redis-cluster://{}", nodes[0].address()));
+    test(&nodes[0].cluster_url());
 }
 
 fn note() -> Task<u32> {
@@ -335,8 +335,7 @@ fn a_cluster_node_that_hangs_holds_up_only_its_own_queues() {
         |here| (0..99).map(|number| format!("q:{number}")).find(|key| is_here(key) == here).expect("a name");
     let (works, hangs) = (queue(true), queue(false));
     // The hash tag keeps the group's keys on the first node, and a call to the other would outlast the test.
-    let builder =
-        TaskRunner::builder(format!("redis-cluster://{}", nodes[0].address()), format!("{{{works}}}"));
+    let builder = TaskRunner::builder(nodes[0].cluster_url(), format!("{{{works}}}"));
     let (runner, runs) =
         lead(builder.add_queue(&*works).call_limit(HOUR).election(|elector| elector.ttl(HOUR)));
     note().queue(&hangs).dispatch_at(runner.client(), &0, UNIX_EPOCH).expect("dispatched");

@@ -101,7 +101,7 @@ fn calls_that_succeed_do_not_prolong_a_stop_after_its_grace_period() -> TaskResu
     const TASKS: u32 = 600;
 
     let [node] = hosted::nodes();
-    let url = format!("redis+cluster://127.0.0.1:{}", node.port());
+    let url = format!("redis+cluster://127.0.0.1:{}?ephemeral=true", node.port());
     let proxy = command_proxy::start(&node, |command| {
         if command[0] == b"XADD" {
             thread::sleep(Duration::from_millis(500));

@@ -52,24 +52,28 @@ fn all_other_queues_share_one_round_trip() {
 fn on_a_cluster_each_other_queue_takes_one_round_trip() {
     let node = Server::with(&["--cluster-enabled", "yes"]);
     cluster::join(&[(&node, node.port())]);
-    let _runner = with_backlogs(&node, &format!("redis-cluster://{}", node.address()));
+    let _runner = with_backlogs(&node, &node.cluster_url());
     let proxy = Proxy::to(&node);
     // A queue's own figures are in several slots.
-    assert_round_trips(&format!("redis-cluster://{}", proxy.address()), &proxy, 12 + OTHER_QUEUES);
+    assert_round_trips(
+        &format!("redis-cluster://{}?ephemeral=true", proxy.address()),
+        &proxy,
+        12 + OTHER_QUEUES,
+    );
 }
 
 #[test]
 fn on_a_cluster_an_idle_queue_reads_no_other() {
     let node = Server::with(&["--cluster-enabled", "yes"]);
     cluster::join(&[(&node, node.port())]);
-    let builder = runner_at(&format!("redis-cluster://{}", node.address()));
+    let builder = runner_at(&node.cluster_url());
     let builder = (0..OTHER_QUEUES)
         .fold(builder, |builder, number| builder.add_queue(format!("other{number}").as_str()));
     let runner = builder.task("job", |_: &Context, (): ()| Ok::<_, Error>(())).start().expect("it starts");
     wait_until(|| runner.client().inspector().queues().is_ok_and(|all| all.len() as u64 > OTHER_QUEUES));
 
     let proxy = Proxy::to(&node);
-    let client = super::client_at(&format!("redis-cluster://{}", proxy.address()));
+    let client = super::client_at(&format!("redis-cluster://{}?ephemeral=true", proxy.address()));
     eventually(CAP, || {
         let before = proxy.traffic().to_server.chunks;
         let instances = client.stats().expect("a reply").instances;

@@ -56,7 +56,7 @@ fn takes_over_after_a_refusal(sizing: fn(Builder) -> Builder) {
     let mut leader = Process::spawn(&mut child_command(&this_test(), server.url()));
     wait_until(|| server.command(&["EXISTS", "taskrunner:g:capacity"]).int() == 1);
     // Looking up a host's name takes a thread.
-    let url = format!("redis://localhost:{}", server.port());
+    let url = format!("redis://localhost:{}?ephemeral=true", server.port());
     let (runner, refusals) = start_limited(sizing(small_pool(&url)));
     dispatch(&runner, 300);
     let refusal = refusals.recv_timeout(CAP).expect("a refusal");

@@ -12,6 +12,7 @@ mod maintenance;
 mod network;
 mod register;
 mod replication;
+mod sentinels;
 mod threads;
 
 use std::cmp::{Ordering, Reverse};

@@ -9,7 +9,7 @@ use super::{Event, GO, Packet, SOON, World, passing};
 use crate::election::model::{Action, Answer, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
 use crate::election::rules::machine::Input;
 use crate::election::rules::succession::HEAD_START;
-use crate::election::store::strict::{ReplicaWait, after_follow_up};
+use crate::election::store::strict::{ReplicaWait, after_follow_up, evaluate};
 use crate::redis::{CallError, Outcome};
 
 /// Marks the number of a second request, which follows from the answer to the first.
@@ -38,8 +38,7 @@ impl<C: Chance> World<'_, C> {
             return self.answered(who, op, Err(passing(Outcome::NotSent)));
         }
         let operation = it.operation(request.action);
-        let call = it.strict_state.prepare(&operation, it.local(now));
-        self.transmit(who, op, call, ReplicaWait::for_batch(&[operation]));
+        self.transmit(who, op, operation.clone(), ReplicaWait::for_batch(&[operation]));
     }
 
     /// Sends a call to the server that the instance takes for the primary.
@@ -110,13 +109,6 @@ impl<C: Chance> World<'_, C> {
         let (mut result, bug) = (Ok(Answer::Vacant.into()), self.plan.bug);
         // First expire the lease, so that its end does not count as an effect of this request.
         self.expire_lease(node);
-        let keys = &self.servers.nodes[node].server.keys;
-        let looks_new = keys.term.is_none()
-            && keys.floor.is_none()
-            && matches!(
-                packet.ask,
-                Ask::Ours(LeaseOperation { script: LeaseScript::Acquire { floor: 0, .. }, .. })
-            );
         self.serve(node, cause, |server, now| {
             let Packet { id, ttl, ask, .. } = &packet;
             result = match bug {
@@ -124,9 +116,6 @@ impl<C: Chance> World<'_, C> {
                 None => server.execute(now, id, *ttl, ask),
             };
         });
-        if looks_new && matches!(result, Ok(ScriptReply { answer: Answer::Won { .. }, .. })) {
-            self.checker.won_as_new_group();
-        }
         self.note(|| match &packet.ask {
             Ask::Ours(call) => format!("server {node}: {} {:?} -> {result:?}", packet.who, call.script),
             Ask::Go(ask) => format!("server {node}: Go {ask:?} -> {result:?}"),
@@ -197,12 +186,16 @@ impl<C: Chance> World<'_, C> {
         if matches!(request.action, Action::Acquire { .. }) && result.is_ok() {
             self.volunteer_if_asked(who, node);
         }
-        let it = &mut self.instances[who];
+        let it = &self.instances[who];
         let acknowledged = self.plan.bug.map_or(acknowledged, |bug| bug.acknowledged(&result, acknowledged));
         let operation = it.operation(request.action);
         let forget = self.plan.bug.and_then(|bug| bug.follow_up(&result));
-        let mut concluded =
-            it.strict_state.evaluate(&operation, result, &Ok(acknowledged), it.local(self.now));
+        let mut concluded = evaluate(&operation, result, &Ok(acknowledged));
+        if self.plan.has_sentinels
+            && let Ok(answer) = concluded.result
+        {
+            concluded = self.ask_sentinels(who, node, &operation, answer);
+        }
         if let (Action::Release { token }, Ok(Answer::HandedOver)) = (request.action, &concluded.result) {
             concluded.result = Ok(Answer::Released);
             concluded.follow_up = Some(operation.followed_by(FollowUpScript::Announce { token }));
@@ -213,7 +206,7 @@ impl<C: Chance> World<'_, C> {
         match concluded.follow_up.take() {
             None => self.answered(who, op, concluded.result),
             Some(call) => {
-                it.concluded = Some(concluded);
+                self.instances[who].concluded = Some(concluded);
                 self.transmit(who, op, call, None);
             }
         }
@@ -235,13 +228,11 @@ impl<C: Chance> World<'_, C> {
     /// Fails the request under way, because its connection was lost.
     pub(super) fn fails(&mut self, who: usize) {
         let it = &mut self.instances[who];
-        let Some(Request { op, action, .. }) = it.request else { return };
-        let unknown = || Err(passing(Outcome::Unknown));
+        let Some(Request { op, .. }) = it.request else { return };
+        let unknown = passing(Outcome::Unknown);
         let result = match it.concluded.take() {
-            Some(concluded) => after_follow_up(concluded.result, unknown()),
-            None => {
-                it.strict_state.evaluate(&it.operation(action), unknown(), &Ok(0), it.local(self.now)).result
-            }
+            Some(concluded) => after_follow_up(concluded.result, Err(unknown)),
+            None => Err(unknown),
         };
         self.answered(who, op, result);
     }

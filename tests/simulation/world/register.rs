@@ -57,7 +57,7 @@ impl<C: Chance> World<'_, C> {
     /// Notes the term that a candidate has seen. One look at a win that needs replicas does not show that it is a term.
     pub(super) fn see_term(&mut self, who: usize, lease: &HeldLease) {
         let it = &mut self.instances[who];
-        let may_be_withdrawn = lease.strict.is_some_and(|holder| holder.settings.replicas > 0);
+        let may_be_withdrawn = lease.strict.is_some_and(|strict| strict.replicas > 0);
         if !may_be_withdrawn && !it.duties.is_drained && lease.holder != it.id {
             it.known_term = it.known_term.max(lease.token.unwrap_or(0));
         }

@@ -3,6 +3,7 @@
 use super::super::bugs::Bug;
 use super::super::chance::Chance;
 use super::super::plan::{FaultKind, MS, Nanos, OldPrimary};
+use super::super::server::ServerAge;
 use super::{Event, Packet, World};
 use crate::election::model::{Answer, ScriptReply};
 use crate::election::rules::machine::Input;
@@ -159,7 +160,7 @@ impl<C: Chance> World<'_, C> {
         it.link += 1;
         if it.follows.is_none() {
             it.forget_acknowledgements();
-            self.servers.renew_lineage(node);
+            self.servers.renew_id(node, ServerAge::Since(self.now));
             self.servers.replicas_of(node).into_iter().for_each(|replica| self.replicate(replica));
         } else {
             self.replicate(node);
@@ -202,7 +203,7 @@ impl<C: Chance> World<'_, C> {
         self.checker.figures.counted_failovers += u64::from(self.relies_on_count());
         self.note(|| format!("server {chosen} becomes the primary"));
         let replaced = self.servers.primary;
-        self.servers.promote(chosen);
+        self.servers.promote(chosen, self.now);
         self.expire_lease(chosen);
         self.note_prolonged_lease(replaced);
         let plan = &self.plan.faults[fault];

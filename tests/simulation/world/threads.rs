@@ -35,7 +35,7 @@ impl<C: Chance> World<'_, C> {
         (it.started_at, it.awake_at, it.driver_at, it.last_event) = (now, now, now, LastEvent::Nothing);
         (it.last_demotion, it.request, it.seen) = (None, None, 0);
         it.known_term = 0;
-        (it.strict_state, it.concluded) = Default::default();
+        it.concluded = None;
         self.set_alarm(who);
     }
 

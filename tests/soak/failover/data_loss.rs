@@ -40,7 +40,7 @@ fn the_lease_is_back_within(bound: Duration, ttl: Duration, what: &str, lose: fn
     /// Connecting and one round trip, on a busy machine.
     const ROUND_TRIP: Duration = Duration::from_millis(20);
     let (mut server, stalls, mut took_us) = (Server::start(), Stalls::watch(), Vec::new());
-    let elector = builder(&server.url(), "restart").ttl(ttl).start().expect("good options");
+    let elector = builder(&server.plain_url(), "restart").ttl(ttl).start().expect("good options");
     let term = leads(&elector);
     for _ in 0..rounds(20, 3) {
         let token = term.token();
@@ -67,11 +67,7 @@ fn lose(what: &str, lose: fn(&mut Server)) {
         let mut server = Server::start();
         let mut candidates = Candidates::new("data-loss", TTL, WAIT, strict);
         for name in ["one", "two", "three"] {
-            candidates.add(name, &server.url());
-        }
-        // A process that has never seen a term is protected only in strict mode.
-        for candidate in &candidates.all {
-            candidate.wait_for(|line| line.is("leader") && line.token().is_some(), CAP);
+            candidates.add(name, &server.plain_url());
         }
         let (key, mut taken_us, mut kept) = (candidates.key(), Vec::new(), 0);
         for _ in 0..rounds(100, 2) {
@@ -79,10 +75,6 @@ fn lose(what: &str, lose: fn(&mut Server)) {
             candidates.wait_for_some_moment();
             lose(&mut server);
             let lost_us = now_us();
-            if strict.is_some() {
-                taken_us.push(candidates.take_over(old, lost_us, candidates.longest_takeover()));
-                continue;
-            }
             let mut admin = server.admin();
             wait_until(|| admin.command(&["EXISTS", &key]).int() == 1);
             taken_us.push(now_us() - lost_us);

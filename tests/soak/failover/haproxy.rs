@@ -97,7 +97,7 @@ impl Haproxy {
     }
 
     fn url(&self) -> String {
-        format!("redis://127.0.0.1:{}", self.port)
+        format!("redis://127.0.0.1:{}?ephemeral=true", self.port)
     }
 }
 

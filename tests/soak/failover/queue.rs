@@ -96,8 +96,10 @@ fn planned_sentinel_failovers_mix_up_no_task_and_hold_up_no_key() {
     let (servers, shared, stalls) = (Sentinels::start(), Shared::default(), Stalls::watch());
     let slow = [0, 1, 2].map(|index| Proxy::to(servers.sentinel(index)));
     slow.iter().for_each(|proxy| proxy.delay_replies(Duration::from_millis(250)));
-    let slow_url =
-        format!("redis-sentinel://{}/{MASTER}", slow.each_ref().map(|it| it.address().to_string()).join(","));
+    let slow_url = format!(
+        "redis-sentinel://{}/{MASTER}?ephemeral=true",
+        slow.each_ref().map(|it| it.address().to_string()).join(",")
+    );
     let runners = [shared.start(&servers.url()), shared.start(&slow_url)];
     let connect = |replicas| {
         Client::builder(servers.url(), "shop").wait_for_replicas(replicas).connect().expect("good options")

@@ -2,9 +2,9 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
-use std::iter;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::{env, iter};
 
 use harness::replicas::acknowledge;
 use harness::{Cluster, Sentinels, Server};
@@ -79,6 +79,7 @@ impl Rig {
             Self::Cluster(rig) => rig.url(),
             Self::Sentinels(rig) => rig.url(),
         }
+        .replace("?ephemeral=true", "")
     }
 
     fn server(&self, index: usize) -> &Server {
@@ -143,7 +144,7 @@ fn fail_over(start: fn() -> Rig, fault: Fault) {
     let key = both[0].key();
     let (mut servers_us, mut returns_us) = (Vec::new(), Vec::new());
     let mut taken_us = [Vec::new(), Vec::new()];
-    let rounds = rounds(2, 1);
+    let rounds = env::var("FAILOVER_ROUNDS").map_or(rounds(2, 1), |count| count.parse().expect("a number"));
     for round in 0..rounds {
         let leaders = both.each_ref().map(|candidates| candidates.leader());
         both[0].wait_for_some_moment();
@@ -191,12 +192,7 @@ fn fail_over(start: fn() -> Rig, fault: Fault) {
         );
         // An old master that comes back considers itself the master for ten seconds, and some sentinels believe that
         // for two. Still no instance uses it.
-        assert!(
-            worst_us <= us(TTL),
-            "{}: two leaders for {:.1} ms, bound {TTL:?}",
-            candidates.kind(),
-            ms(worst_us)
-        );
+        assert_eq!(worst_us, 0, "{}: two leaders", candidates.kind());
     }
 }
 

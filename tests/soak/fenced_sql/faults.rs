@@ -118,7 +118,7 @@ pub(super) fn writes_resume_after_a_standby_has_led_on_the_old_primary(engine: E
 
     let old_primary = servers.server(servers.master());
     let to_sentinel = Proxy::to(servers.sentinel(0));
-    let standby = group.add(&format!("redis-sentinel://{}/{MASTER}", to_sentinel.address()));
+    let standby = group.add(&format!("redis-sentinel://{}/{MASTER}?ephemeral=true", to_sentinel.address()));
     let mut status = Command::new(TASKRUNNER);
     status.args(["status", "--redis", &old_primary.url(), "--group", GROUP, "--check", "--min-standbys=1"]);
     wait_until(|| run(&mut status).status.success());
@@ -156,7 +156,7 @@ pub(super) fn writes_resume_on_an_empty_redis_whose_clock_is_behind(engine: Engi
 
     let port = free_port();
     let mut behind = start_redis_an_hour_behind(port);
-    group.fill(&format!("redis://127.0.0.1:{port}"));
+    group.fill(&format!("redis://127.0.0.1:{port}?ephemeral=true"));
     group.resumes_above(before.token);
     group.journal.wait_for(|event| event.token < before.token && event.step == Step::Rejected);
     assert_eq!(group.verdict(), Verdict::Correct);

@@ -30,7 +30,7 @@ fn each_step_and_final_task_is_enqueued_once_and_never_early_on_a_server() {
 fn each_step_and_final_task_is_enqueued_once_and_never_early_on_a_cluster() {
     let nodes = [(); 3].map(|()| Server::with(&["--cluster-enabled", "yes"]));
     join(&nodes.each_ref().map(|node| (node, node.port())));
-    check(&format!("redis-cluster://{}", nodes[0].address()), &nodes);
+    check(&nodes[0].cluster_url(), &nodes);
 }
 
 fn check(url: &str, nodes: &[Server]) {

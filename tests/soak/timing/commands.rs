@@ -28,7 +28,7 @@ fn status_gives_up_on_a_frozen_server_after_its_call_limit() {
 fn a_call_in_which_the_process_was_stopped_has_its_limit_all_the_same() {
     let silent = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     silent.set_nonblocking(true).expect("a socket");
-    let url = format!("redis://{}/", silent.local_addr().expect("it is bound"));
+    let url = format!("redis://{}/?ephemeral=true", silent.local_addr().expect("it is bound"));
     let mut command = taskrunner(&["status", "--group", "example", "--redis", &url]);
     let mut asking = Process::spawn(command.stderr(Stdio::null()));
     let (mut connection, _) = eventually(CAP, || silent.accept());

@@ -81,7 +81,7 @@ impl Names {
 
     fn store(&self) -> RedisStore {
         let state = Arc::clone(&self.0);
-        open("redis://redis.test").with_resolver(move |host, _| {
+        open("redis://redis.test?ephemeral=true").with_resolver(move |host, _| {
             assert_eq!(host, "redis.test");
             state.asked.fetch_add(1, Ordering::SeqCst);
             let silent = state.silent.lock().expect("no panic");
@@ -279,7 +279,7 @@ fn a_full_backlog_of_a_unix_socket_delays_neither_demotion_nor_stop() {
     symlink(server.socket(), &link).expect("a free path");
     outlast(
         "a full socket",
-        || open(&format!("unix://{}", link.display())),
+        || open(&format!("unix://{}?ephemeral=true", link.display())),
         || {
             symlink(&full, &new).expect("a free path");
             fs::rename(&new, &link).expect("a link can be replaced");

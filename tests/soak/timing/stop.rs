@@ -326,7 +326,7 @@ fn a_drop_during_a_panic_releases_the_lease_in_time() {
 fn a_stop_is_back_in_time_when_every_node_of_a_cluster_is_frozen() {
     let nodes = [(); 2].map(|()| Server::with(&["--cluster-enabled", "yes"]));
     join(&nodes.each_ref().map(|node| (node, node.port())));
-    let url = format!("redis-cluster://{},{}", nodes[0].address(), nodes[1].address());
+    let url = format!("redis-cluster://{},{}?ephemeral=true", nodes[0].address(), nodes[1].address());
     let ttl = 60_000 * MS;
     // The slots of these groups are practically never all on one node.
     let electors = [(); 8].map(|()| builder(&url, &unique_group("cluster")).ttl(ttl).start());

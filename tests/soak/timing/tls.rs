@@ -26,7 +26,9 @@ fn a_handshake_that_is_not_answered_takes_no_longer_than_a_call() {
     let stalls = Stalls::watch();
     for address in [silent, plain.address()] {
         let from_us = now_us();
-        let elector = builder(&format!("rediss://{address}/"), Tls::default()).start().expect("good options");
+        let elector = builder(&format!("rediss://{address}/?ephemeral=true"), Tls::default())
+            .start()
+            .expect("good options");
         let error = elector.on_error().recv_timeout(CAP).expect("an error is reported");
         let chain = error.to_string();
         stalls.expect_waits(&chain, from_us..now_us(), 1, CALL_LIMIT);

@@ -45,7 +45,7 @@ fn on_a_cluster_no_task_is_lost_and_two_never_lead() {
     for node in &nodes {
         create_users(node, "+asking ~{example_tasks:default* ~{shop:other*");
     }
-    roll_forward_and_back(&format!("redis-cluster://{}", nodes[0].address()), true);
+    roll_forward_and_back(&nodes[0].cluster_url(), true);
 }
 
 /// The entry point of the current build's instances. Does nothing in any other process.

@@ -19,7 +19,7 @@ The command line works too:";
 pub(super) fn run(listen: &str) -> Result<(), CliError> {
     let server = PrivateServer::start()?;
     let url = server.url();
-    let store = RedisStore::open(&url)?;
+    let store = RedisStore::open(&format!("{url}?ephemeral=true"))?;
     let dashboard = crate::cli::dashboard::start(store.clone(), listen)?;
     let failed =
         |error: Box<dyn Error>| CliError::Runtime(format!("cannot start the sample system: {error}"));

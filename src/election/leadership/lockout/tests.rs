@@ -83,7 +83,7 @@ fn a_standby_volunteers_with_the_minimal_permissions_and_without_notifications()
     let user = "ACL SETUSER leases on >password resetchannels -@all ~taskrunner:leader:* ~{taskrunner:leader:* \
                 +eval +get +set +del +pttl +pexpire +hset +hdel +hmget +time";
     server.command(&Vec::from_iter(user.split(' ')));
-    let url = format!("redis://leases:password@{}", server.address());
+    let url = format!("redis://leases:password@{}?ephemeral=true", server.address());
     check_handover(&server, candidate(&url), candidate(&url));
 }
 
@@ -115,10 +115,9 @@ fn a_standby_volunteers_in_strict_mode() {
 
     // The first instance parks the lease for a ttl, which this cuts short.
     let first = strict().start().expect("it starts");
-    wait_until(|| primary.command(&["HEXISTS", group().term(), "lineage"]).int() == 1);
+    wait_until(|| primary.command(&["HEXISTS", group().term(), "acknowledged"]).int() == 1);
     drop(first);
-    primary.command(&["DEL", group().lease()]);
-    primary.command(&["HSET", group().term(), "until", "0"]);
+    primary.command(&["HDEL", group().term(), "lost_at"]);
 
     check_handover(primary, strict(), strict());
 }
@@ -129,7 +128,7 @@ fn a_standby_volunteers_through_a_sentinel() {
     let server = Server::start();
     let monitor = format!("sentinel monitor leases 127.0.0.1 {} 1\n", server.port());
     let sentinel = Server::configured(&monitor, &["--sentinel"]);
-    let url = format!("redis-sentinel://{}/leases", sentinel.address());
+    let url = format!("redis-sentinel://{}/leases?ephemeral=true", sentinel.address());
     check_handover(&server, candidate(&url), candidate(&url));
 }
 
@@ -140,7 +139,7 @@ fn a_standby_volunteers_on_a_cluster() {
     let slot = node.command(&["CLUSTER", "KEYSLOT", group().lease()]).int();
     node.command(&["CLUSTER", "ADDSLOTS", &slot.to_string()]);
     wait_until(|| node.command(&["CLUSTER", "INFO"]).text().contains("cluster_state:ok"));
-    let url = format!("redis-cluster://{}", node.address());
+    let url = node.cluster_url();
     check_handover(&node, candidate(&url), candidate(&url));
 }
 

@@ -61,13 +61,14 @@ impl Floor {
     ///
     /// A failover to a server whose clock is behind prolongs a lease, too. That looks the same, and can cost one handover.
     fn watch_for_term(&mut self, token: u64, lease: &HeldLease, sent_at: Instant, now: Instant) -> bool {
-        let Some(holder) = lease.strict.filter(|holder| holder.settings.replicas > 0) else { return true };
+        let needs_replicas = lease.strict.is_some_and(|strict| strict.replicas > 0);
+        let Some(ttl) = lease.ttl.filter(|_| needs_replicas) else { return true };
         let Some(remaining) = lease.remaining else { return false };
         match self.unproven_win {
             Some((seen, expiry)) if seen == token => sent_at + remaining > expiry,
             _ => {
                 // A renewal adds half a ttl, and the drift of a clock far less than a quarter.
-                self.unproven_win = Some((token, now + remaining + holder.ttl / 4));
+                self.unproven_win = Some((token, now + remaining + ttl / 4));
                 false
             }
         }

@@ -93,6 +93,7 @@ impl Following {
             wait: step.timing.wait,
             rank: step.ranking.rank(step.now),
             after_outage: step.ranking.last_outage.is_recent(step.now),
+            seen_ttl: step.requests.seen_ttl,
         };
         step.send(action, step.now + step.timing.call_limit);
     }
@@ -277,7 +278,10 @@ impl Following {
         let ask_at = if meanwhile.outdates_answer(step) {
             // The lease may have been released while the look was in flight.
             earliest_request(step) + step.short_jitter()
-        } else if let Answer::Held(lease) = &answer {
+        } else if let Answer::Held(lease) = &answer
+            // Its leader may put a lost lease back at any moment.
+            && !lease.is_lost()
+        {
             retry_time(lease, sent_at, step) + step.jitter()
         } else if !step.candidacy.is_candidate {
             // The lease is free, and this instance only watches for the next leader.

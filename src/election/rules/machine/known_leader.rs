@@ -51,8 +51,7 @@ impl Step<'_> {
     /// Reports the holder's strict settings if they are unsafe beside ours. That matters only if we contend.
     fn report_strict_mismatch(&mut self, operation: Operation, lease: HeldLease) {
         if self.candidacy.is_candidate && has_strict_mismatch(self.timing, &lease) {
-            let strict = lease.strict.map(|theirs| theirs.settings);
-            self.emit(Effect::StrictMismatch { operation, holder: lease.holder, strict });
+            self.emit(Effect::StrictMismatch { operation, holder: lease.holder, strict: lease.strict });
         }
     }
 
@@ -101,8 +100,8 @@ fn has_strict_mismatch(own: &Timing, lease: &HeldLease) -> bool {
     match (own.strict, lease.strict) {
         (Some(ours), Some(theirs)) => {
             // Strict mode withholds a lost lease until it would have expired, whichever of the two instances held it.
-            let longer_ttl = own.ttl.max(theirs.ttl);
-            !ours.is_compatible(theirs.settings, longer_ttl)
+            let longer_ttl = own.ttl.max(lease.ttl.unwrap_or_default());
+            !ours.is_compatible(theirs, longer_ttl)
         }
         (Some(_), None) | (None, Some(_)) => true,
         (None, None) => false,

@@ -136,19 +136,20 @@ impl Leading {
         let sent_at = request.sent_at;
         let was_restore = matches!(request.action, Action::Restore { .. });
         match result {
-            Ok(Answer::Renewed { left, resign }) => {
+            Ok(Answer::Renewed { left, resign, proved_at }) => {
                 if was_restore {
                     step.emit(Effect::LeaseRestored);
                 }
                 self.renewed_at = sent_at;
-                self.deadline = step.timing.deadline(sent_at);
+                let counts_from = proved_at.map_or(sent_at, |proved_at| proved_at.min(sent_at));
+                self.deadline = self.deadline.max(step.timing.deadline(counts_from));
                 self.renew_at = next_renewal(sent_at, step);
                 self.error = None;
                 step.emit(Effect::Renewed { sent_at, deadline: self.deadline, left });
                 if resign { self.end(Reason::Resigned, step) } else { Phase::Leading(self) }
             }
-            // The store lacks the lease or its record. Strict mode parks such a lease instead.
-            Ok(answer) if !was_restore && step.timing.strict.is_none() && answer.lacks_term_of(step.id) => {
+            // The store lacks the lease or its record.
+            Ok(answer) if !was_restore && answer.lacks_term_of(step.id) => {
                 self.must_restore = true;
                 Phase::Leading(self)
             }

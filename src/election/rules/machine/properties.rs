@@ -109,10 +109,10 @@ fn answer() -> impl Strategy<Value = Result<Answer, CallError>> {
     let remaining = proptest::option::of(duration());
     prop_oneof![
         3 => (token(), duration()).prop_map(|(token, ahead)| Ok(Answer::Won { token, ahead })),
-        3 => (duration(), prop::bool::weighted(0.1)).prop_map(|(left, resign)| Ok(Answer::Renewed { left, resign })),
+        3 => (duration(), prop::bool::weighted(0.1)).prop_map(|(left, resign)| Ok(Answer::Renewed { left, resign, proved_at: None })),
         1 => Just(Ok(Answer::Released)),
         3 => (holder, proptest::option::of(token()), remaining).prop_map(|(holder, token, remaining)| {
-            Ok(Answer::Held(HeldLease { holder: holder.into(), token, remaining, strict: None }))
+            Ok(Answer::Held(HeldLease { holder: holder.into(), token, remaining, ttl: None, strict: None }))
         }),
         1 => Just(Ok(Answer::Vacant)),
         1 => Just(Ok(Answer::Outdated)),

@@ -263,10 +263,7 @@ impl Releasing {
     /// Handles the refused renewal that has just ended the term. Its answer says whether a release is still of use, and
     /// when to contend again.
     pub(super) fn lease_was_lost(&mut self, sent_at: Instant, answer: Answer, step: &mut Step<'_>) {
-        // The other instances wait out a lease that has vanished, unless we send a release. Outside strict mode, such a lease
-        // would have been restored.
-        let is_strict = step.timing.strict.is_some();
-        self.lease = if is_strict && answer == Answer::Vacant { OwnLease::Vanished } else { OwnLease::Gone };
+        self.lease = OwnLease::Gone;
 
         // Only another instance's lease is a reason to wait. One with this instance's id can be won at once.
         if let Answer::Held(lease) = &answer

@@ -1,5 +1,7 @@
 //! An election's requests to the store. At most one is in flight.
 
+use std::time::Duration;
+
 use crate::base::Instant;
 use crate::election::model::{Action, Answer};
 use crate::redis::{CallError, ErrorClass};
@@ -15,6 +17,8 @@ pub(super) struct Requests {
     /// The highest token that any answer or fence had. Each acquire asks for a higher one, so tokens grow even if the store
     /// loses its data.
     pub(super) highest_token: u64,
+    /// The ttl of the last holder that had recorded one.
+    pub(super) seen_ttl: Duration,
     /// Tells which release notifications are outdated. 0 before the first win.
     pub(super) last_won_token: u64,
     needs_intervention: bool,
@@ -51,6 +55,7 @@ impl Requests {
 
         if let Ok(Answer::Held(lease)) = result {
             self.highest_token = self.highest_token.max(lease.token.unwrap_or(0));
+            self.seen_ttl = lease.ttl.unwrap_or(self.seen_ttl);
         }
         self.needs_intervention = match result {
             // A lease without an expiry stays until somebody deletes it.

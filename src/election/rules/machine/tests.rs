@@ -169,18 +169,24 @@ fn won(token: u64) -> Result<Answer, CallError> {
 }
 
 fn renewed() -> Result<Answer, CallError> {
-    Ok(Answer::Renewed { left: 500 * MS, resign: false })
+    Ok(Answer::Renewed { left: 500 * MS, resign: false, proved_at: None })
 }
 
 fn held(holder: &str, token: u64, remaining: u64) -> Result<Answer, CallError> {
     let remaining = Some(Duration::from_millis(remaining));
-    Ok(Answer::Held(HeldLease { holder: holder.into(), token: Some(token), remaining, strict: None }))
+    Ok(Answer::Held(HeldLease {
+        holder: holder.into(),
+        token: Some(token),
+        remaining,
+        ttl: None,
+        strict: None,
+    }))
 }
 
 /// What a Go instance's lease looks like.
 fn held_by_go(remaining: Option<u64>) -> Result<Answer, CallError> {
     let remaining = remaining.map(Duration::from_millis);
-    Ok(Answer::Held(HeldLease { holder: "go".into(), token: None, remaining, strict: None }))
+    Ok(Answer::Held(HeldLease { holder: "go".into(), token: None, remaining, ttl: None, strict: None }))
 }
 
 fn error(outcome: Outcome, class: ErrorClass) -> Result<Answer, CallError> {
@@ -248,7 +254,7 @@ mod resigning {
     #[test]
     fn a_leader_that_is_asked_to_resign_steps_down_and_pauses_for_one_wait() {
         let mut scene = leading(TIMING);
-        let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true });
+        let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true, proved_at: None });
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
@@ -262,7 +268,7 @@ mod resigning {
     #[test]
     fn the_pause_begins_when_the_lease_is_free_however_long_the_work_took_to_end() {
         let mut scene = leading_with_work(Timing { wait: 100 * MS, ..TIMING });
-        let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true });
+        let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true, proved_at: None });
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
@@ -524,7 +530,9 @@ mod contending {
 
     #[test]
     fn an_answer_that_does_not_fit_is_no_win() {
-        for answer in [Answer::Vacant, Answer::Released, Answer::Renewed { left: MS, resign: false }] {
+        for answer in
+            [Answer::Vacant, Answer::Released, Answer::Renewed { left: MS, resign: false, proved_at: None }]
+        {
             let mut scene = Scene::with(TIMING, 0.5);
             scene.wakes(0, &["acquire attempt 1 floor 0 by 500"]);
             scene.answer(10, Ok(answer), &["failed acquire: the store's answer does not fit an acquire"]);
@@ -759,7 +767,13 @@ mod leading_a_term {
     fn a_lease_of_ours_whose_record_was_lost_is_restored() {
         let mut scene = leading(TIMING);
         scene.wakes(500, &["renew 7 by 950"]);
-        let holding = HeldLease { holder: "me".into(), token: None, remaining: Some(500 * MS), strict: None };
+        let holding = HeldLease {
+            holder: "me".into(),
+            token: None,
+            remaining: Some(500 * MS),
+            ttl: None,
+            strict: None,
+        };
         scene.answer(510, Ok(Answer::Held(holding)), &["restore 7 by 950"]);
     }
 
@@ -842,6 +856,26 @@ mod leading_a_term {
         scene.at(120, Input::NotificationsLost, &["renew 7 by 286"]);
         scene.at(125, Input::NotificationsRestored, &[]).answer(130, renewed(), &["renew 7 by 296"]);
         scene.answer(140, renewed(), &[]);
+    }
+
+    #[test]
+    fn a_lease_that_vanishes_during_the_clean_up_is_released_once_after_it() {
+        for result in [Ok(Answer::Vacant), unknown(), refused()] {
+            let mut scene = leading_with_work(TIMING);
+            scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 266"]);
+            scene.answer(110, Ok(Answer::Vacant), &[]);
+            scene.at(200, Input::WorkReturned { token: 7, has_failed: false }, &["release 7 by 700"]);
+            scene.answer(205, result, &["done", "stopped"]);
+        }
+    }
+
+    #[test]
+    fn a_renewal_counts_from_the_proof_that_its_server_was_the_primary() {
+        for (proved_at, expected) in [(400, "renewed until 1350"), (505, "renewed until 1450")] {
+            let proved_at = Some(Instant::from_millis(proved_at));
+            let renewed = Ok(Answer::Renewed { left: MS, resign: false, proved_at });
+            leading(TIMING).wakes(500, &["renew 7 by 950"]).answer(510, renewed, &[expected]);
+        }
     }
 
     #[test]

@@ -7,9 +7,7 @@
 //! `store/strict.rs` has the rules of strict mode, which uses these words:
 //!
 //! - A *data set* is the server's data between two restarts, failovers or full syncs. A new one may have lost a lease.
-//! - A *parked* lease has no leader. It keeps everybody out until the holder of a lost lease must have stopped leading.
-//! - An instance that parks a lease in a new data set *confirms* it once enough replicas have it. Only that second call
-//!   records the data set.
+//! - An instance *confirms* a new data set once a quorum of replicas has acknowledged a write there. That parks the lease.
 //! - The *counted* replicas are their recorded number, if more were attached than configured. They raise the quorum.
 
 mod loss;
@@ -19,8 +17,8 @@ use std::time::Duration;
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::model::{
     Answer, CountedReplicas, DataSetId, FollowUpScript, HeldLease, InstanceId, JobAnswer, JobScript,
-    LONGEST_TOKEN, LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply, StrictHolder, Strictness,
-    most_replicas, next_token,
+    LONGEST_TOKEN, LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply, Strictness, most_replicas,
+    next_token,
 };
 use crate::election::rules::succession::RESERVED_RETRY;
 use crate::lua::constants::LONGEST_LEASE_MS;
@@ -56,12 +54,12 @@ pub(crate) struct Lease {
 /// The fields of the term key that the scripts read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StoredTerm {
-    /// Zero if the lease has only been parked so far.
+    /// Zero if only a loss has been recorded so far.
     pub(crate) token: u64,
     pub(crate) holder: InstanceId,
     pub(crate) attempt: u64,
     pub(crate) ttl: Duration,
-    /// The field `lineage`: the data set in which a lease of this group was last acknowledged.
+    /// The field `acknowledged`, or else `lineage`: the last data set in which a quorum has acknowledged a write.
     pub(crate) data_set: Option<DataSetId>,
     /// When the last lease expires, by the clock in [`ServerState::now`]. Zero after its release.
     pub(crate) until: Option<Duration>,
@@ -78,6 +76,13 @@ pub(crate) struct ServerState<'a> {
     pub(crate) now: Duration,
     /// Redis' `TIME`, in microseconds.
     pub(crate) time_us: u64,
+    /// Changes with a restart or a promotion.
+    pub(crate) id: &'a DataSetId,
+    /// For how long it has had that id at least.
+    pub(crate) age: Duration,
+    /// Whether it was ever flushed, or has evicted keys without an expiry.
+    pub(crate) has_dropped_keys: bool,
+    /// Also changes with a full sync.
     pub(crate) data_set: &'a DataSetId,
     /// How many replicas are attached.
     pub(crate) replicas: u32,
@@ -90,6 +95,7 @@ struct AcquireRequest {
     /// The caller, as it is recorded if it does not win.
     caller: StoredStandby,
     ttl: Duration,
+    known_ttl: Duration,
     strict: Option<Strictness>,
     attempt: u64,
     /// The highest token that the caller has seen.
@@ -97,12 +103,11 @@ struct AcquireRequest {
     after_outage: bool,
 }
 
-/// Whether an attempt may win.
-enum Parking {
-    /// The attempt may win. Its reply must include these counted replicas.
-    NotNeeded(Option<CountedReplicas>),
-    /// The lease is parked, and this is the script's reply.
-    Parked(ScriptReply),
+/// What strict mode has found out about the server.
+#[derive(Default)]
+struct ReplicaCheck {
+    is_new_data_set: bool,
+    counted: Option<CountedReplicas>,
 }
 
 impl GroupKeys {
@@ -118,11 +123,12 @@ impl GroupKeys {
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
         let &LeaseOperation { ref id, ttl, strict, .. } = operation;
+        let known_ttl = operation.known_ttl();
         match operation.script {
-            LeaseScript::Acquire { attempt, floor, wait, rank, after_outage } => {
+            LeaseScript::Acquire { attempt, floor, wait, rank, after_outage, .. } => {
                 // A caller that finds the lease held becomes a standby. `record_standby` then sets the real lifetime.
                 let caller = StoredStandby { id: id.clone(), rank, seen: server.time(), lifetime: ttl };
-                let request = AcquireRequest { caller, ttl, strict, attempt, floor, after_outage };
+                let request = AcquireRequest { caller, ttl, known_ttl, strict, attempt, floor, after_outage };
                 let reply = self.acquire(&request, server)?;
                 if let Answer::Held(lease) = &reply.answer
                     && server.has_standbys()
@@ -131,19 +137,24 @@ impl GroupKeys {
                 }
                 Ok(reply)
             }
-            LeaseScript::Renew { token, ref data_set } => {
-                self.renew(operation, token, data_set.as_ref(), server)
-            }
+            LeaseScript::Renew { token } => self.renew(operation, token, server),
             LeaseScript::Restore { token, attempt, rank } => {
                 let caller = StoredStandby { id: id.clone(), rank, seen: server.time(), lifetime: ttl };
-                let request =
-                    AcquireRequest { caller, ttl, strict, attempt, floor: token, after_outage: false };
-                Ok(self.restore(&request, server).into())
+                let request = AcquireRequest {
+                    caller,
+                    ttl,
+                    known_ttl,
+                    strict,
+                    attempt,
+                    floor: token,
+                    after_outage: false,
+                };
+                self.restore(&request, server)
             }
             LeaseScript::Release { token, reason } => {
                 Ok(self.release(operation, token, reason, server).into())
             }
-            LeaseScript::Look => Ok(self.look(server.now).into()),
+            LeaseScript::Look => Ok(self.look_at_parking(server.now).into()),
             LeaseScript::RaiseFloor { floor } => Ok(self.raise_floor(floor, server).into()),
             LeaseScript::Resign { ref successor } => {
                 Ok(self.ask_to_resign(successor.clone(), server.now).into())
@@ -153,16 +164,14 @@ impl GroupKeys {
         }
     }
 
-    /// Tries to win the lease, by the steps of `attempt.lua` or `attempt_strict.lua`. The caller can also win a lease that
+    /// Tries to win the lease, by the steps of `attempt.lua`. The caller can also win a lease that
     /// it holds already, which happens if the reply to an earlier win was lost.
     fn acquire(
         &mut self,
         request: &AcquireRequest,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        if request.strict.is_none() {
-            self.note_loss(request.floor, server);
-        }
+        self.note_loss(request, server);
         self.cap_expiry(server.now);
         if self.is_held_by_another(request) {
             return Ok(self.look(server.now).into());
@@ -176,27 +185,21 @@ impl GroupKeys {
         let token = next_token(last_term.token, server.time_us, floor)
             .ok_or_else(|| no_token_left(last_term.token, floor))?;
 
-        let parking = match request.strict {
-            Some(strict) => self.park_if_needed(request, strict, server)?,
-            None => self.wait_for_earlier_lease(request, server.now),
-        };
-        let counted_replicas = match parking {
-            Parking::Parked(reply) => return Ok(reply),
-            Parking::NotNeeded(counted) => counted,
-        };
+        let replicas = self.check_replicas(request.strict, server)?;
+        if let Some(parked_for) = self.wait_if_parked(request, replicas.is_new_data_set, server.now) {
+            return Ok(replicas.reply(Answer::Held(HeldLease::lost(parked_for)), server));
+        }
         if self.reserve_for_better_standby(request, last_term.token, server) {
             return Ok(Answer::Held(reserved_lease()).into());
         }
 
         self.begin_term(request, token, server);
-        if request.strict.is_none() {
-            self.lost_at = None;
-        }
+        self.lost_at = None;
         // The caller reports a token that is far ahead of the server's time, which shows that a clock was once wrong.
         let ahead = Duration::from_micros(token.saturating_sub(server.time_us));
         // A strict caller checks that the data set is still the same after it has waited for the replicas.
         let data_set = request.strict.is_some().then(|| server.data_set.clone());
-        Ok(ScriptReply { answer: Answer::Won { token, ahead }, data_set, counted: counted_replicas })
+        Ok(ScriptReply { answer: Answer::Won { token, ahead }, data_set, counted: replicas.counted })
     }
 
     /// Reserves a free lease for any standbys that should lead before the caller, and wakes them. Returns whether the
@@ -223,14 +226,10 @@ impl GroupKeys {
 
         // The data set and the counted replicas carry over from the last term.
         let last = self.term.take().unwrap_or_default();
-        let mut term =
-            StoredTerm { token, holder: caller.id.clone(), attempt, ttl, strict, until: expires, ..last };
-        if strict.is_none() {
-            // This term waits for no replicas. Forget the data set, so that the next strict instance parks the lease.
-            term.data_set = None;
-            self.server = Some(server.data_set.clone());
-        }
+        let mut term = StoredTerm { token, holder: caller.id.clone(), attempt, ttl, until: expires, ..last };
+        term.set_strictness(strict);
         self.term = Some(term);
+        self.server = Some(server.id.clone());
     }
 
     /// Records a caller that has not won. Its next attempt is due when the lease ends or after `wait`, whichever is
@@ -248,16 +247,13 @@ impl GroupKeys {
         &mut self,
         operation: &LeaseOperation,
         token: u64,
-        data_set: Option<&DataSetId>,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
         let &LeaseOperation { ref id, ttl, strict, .. } = operation;
         if !self.is_held(id, token) {
             return Ok(self.look(server.now).into());
         }
-        if let Some(strict) = strict {
-            server.refuse_excess_replicas(strict.replicas)?;
-        }
+        let replicas = self.check_replicas(strict, server)?;
 
         let is_asked_to_resign = self.resign == Some(token);
         let (lease, term) = self.lease_and_term();
@@ -265,22 +261,8 @@ impl GroupKeys {
         let left = remaining(lease, server.now).unwrap_or(ttl);
         lease.expires = Some(server.now.saturating_add(ttl));
         term.until = lease.expires;
-        let answer = Answer::Renewed { left, resign: is_asked_to_resign };
-        let Some(strict) = strict else {
-            self.note_new_server(server);
-            return Ok(answer.into());
-        };
-
-        // Strict mode also records the data set and the replicas.
-        // Recording the data set spares the next leader parking the lease. The caller asks for it only after renewing
-        // there for the longest ttl, when any lease from an earlier data set has expired.
-        if data_set == Some(server.data_set) {
-            term.data_set = Some(server.data_set.clone());
-        }
-        // Like the script, use the longest ttl that was recorded with the win.
-        let longest = term.strict.map_or(ttl, |recorded| recorded.longest);
-        let counted = term.update_replica_count(Strictness { longest, ..strict }, server);
-        Ok(ScriptReply { answer, data_set: Some(server.data_set.clone()), counted })
+        self.note_new_server(server);
+        Ok(replicas.reply(Answer::Renewed { left, resign: is_asked_to_resign, proved_at: None }, server))
     }
 
     /// Deletes the lease if the caller holds it with this token, records the end of the term, and wakes the standby
@@ -334,7 +316,7 @@ impl GroupKeys {
         let floor = floor.max(self.floor.unwrap_or(0));
         if last_token == 0 {
             self.lost_at = Some(now);
-            self.server = Some(server.data_set.clone());
+            self.server = Some(server.id.clone());
         }
         if let Answer::Held(HeldLease { token: Some(token), .. }) = self.look(now) {
             // The leader still needs its token to renew during its clean-up.
@@ -405,8 +387,8 @@ impl GroupKeys {
             // An announcement changes no key, and its script always gives this answer.
             FollowUpScript::Announce { .. } => Answer::Released,
             FollowUpScript::Withdraw { token } => self.withdraw(&operation.id, token, server.now),
-            FollowUpScript::ConfirmParked { ref data_set } => {
-                self.confirm_parked(operation, data_set, server)?
+            FollowUpScript::ConfirmDataSet { ref data_set } => {
+                self.confirm_data_set(data_set, operation.strict, server)?
             }
             FollowUpScript::ForgetReplica { missing_since } => {
                 self.forget_replica(missing_since, operation.strict)
@@ -435,12 +417,8 @@ impl GroupKeys {
         }
     }
 
-    /// Whether the lease keeps the caller out. A lease that a strict caller has parked itself does not, because that
-    /// caller may still have to confirm it.
     fn is_held_by_another(&self, request: &AcquireRequest) -> bool {
-        let id = &request.caller.id;
-        let is_parked_by_caller = request.strict.is_some() && self.is_parked_by(id);
-        !is_parked_by_caller && self.lease.as_ref().is_some_and(|lease| lease.holder != *id)
+        self.lease.as_ref().is_some_and(|lease| lease.holder != request.caller.id)
     }
 
     /// The latest term, if this instance has won it with this token.
@@ -460,11 +438,6 @@ impl GroupKeys {
         self.lease.is_some() && !self.is_held(id, token)
     }
 
-    fn is_parked_by(&self, id: &InstanceId) -> bool {
-        let value = self.lease.as_ref().map(|lease| lease.holder.as_str());
-        value.and_then(|value| value.strip_prefix(PARKED_PREFIX)) == Some(id.as_str())
-    }
-
     /// Both keys, for a caller that has checked that the lease exists. Creates the term key if it is missing.
     fn lease_and_term(&mut self) -> (&mut Lease, &mut StoredTerm) {
         let lease = self.lease.as_mut().expect("the lease is held or parked");
@@ -478,13 +451,15 @@ impl GroupKeys {
             holder: lease.holder.clone(),
             token: None,
             remaining: remaining(lease, now),
+            ttl: None,
             strict: None,
         };
         if let Some(term) = self.term.as_ref().filter(|term| term.holder == lease.holder)
             && !held.is_parked()
         {
             held.token = Some(term.token);
-            held.strict = term.strict.map(|settings| StrictHolder { settings, ttl: term.ttl });
+            held.ttl = Some(term.ttl);
+            held.strict = term.strict;
         }
         Answer::Held(held)
     }
@@ -492,108 +467,41 @@ impl GroupKeys {
 
 /// Strict mode. `store/strict.rs` has its rules.
 impl GroupKeys {
-    /// Decides whether strict mode lets this attempt win. If the server may have lost a lease whose holder still leads,
-    /// it parks the lease instead. It also updates the count of replicas, and fails if too many are attached.
-    fn park_if_needed(
+    /// Reads the data set and updates the count of replicas, if the caller is strict. Fails if too many are attached.
+    fn check_replicas(
         &mut self,
-        request: &AcquireRequest,
-        strict: Strictness,
+        strict: Option<Strictness>,
         server: ServerState<'_>,
-    ) -> Result<Parking, CallError> {
+    ) -> Result<ReplicaCheck, CallError> {
+        let Some(strict) = strict else { return Ok(ReplicaCheck::default()) };
         server.refuse_excess_replicas(strict.replicas)?;
-        let id = &request.caller.id;
-        let is_known_data_set = self.has_recorded(server.data_set);
-        // The caller has parked the lease, and the data set needs no confirming. It only has to wait for the expiry.
-        if self.is_parked_by(id) && is_known_data_set {
-            return Ok(Parking::Parked(self.look(server.now).into()));
-        }
 
         let term = self.term.get_or_insert_default();
-        // The last holder may have known of a longer ttl than this instance does.
-        let strict = Strictness { longest: term.longest_ttl(strict), ..strict };
-        let counted = term.update_replica_count(strict, server);
-        let park_for = self.time_to_park(id, strict.longest, server);
-        if park_for.is_zero() {
-            return Ok(Parking::NotNeeded(counted));
-        }
-
-        self.write_parked_lease(request, strict, server.now.saturating_add(park_for));
-        let mut reply = ScriptReply::from(self.look(server.now));
-        if !is_known_data_set {
-            // The caller confirms the data set once enough replicas have acknowledged the parked lease.
-            reply.data_set = Some(server.data_set.clone());
-            reply.counted = counted;
-        }
-        Ok(Parking::Parked(reply))
+        let counted =
+            term.update_replica_count(Strictness { longest: term.longest_ttl(strict), ..strict }, server);
+        Ok(ReplicaCheck { is_new_data_set: term.data_set.as_ref() != Some(server.data_set), counted })
     }
 
-    /// How long the lease must stay parked before the instance `id` can win it. Zero if no other instance can still be
-    /// leading.
-    fn time_to_park(&self, id: &InstanceId, longest_ttl: Duration, server: ServerState<'_>) -> Duration {
-        if self.is_parked_by(id) {
-            // The parked lease is unconfirmed, or `park_if_needed` would have returned early. It is parked again for
-            // the rest of its time. The result must not be zero, which would let the caller win.
-            let left = self.lease.as_ref().and_then(|lease| remaining(lease, server.now));
-            left.filter(|left| !left.is_zero()).unwrap_or(longest_ttl)
-        } else if !self.has_recorded(server.data_set) {
-            // This data set may lack a lease that was won in another one.
-            longest_ttl
-        } else if self.lease.is_none()
-            && let Some(term) = &self.term
-            && term.holder != *id
-        {
-            // If the lease vanished before its expiry, its holder may still lead.
-            term.until.unwrap_or_default().saturating_sub(server.now).min(longest_ttl)
-        } else {
-            // This data set knows the last lease, and that lease is the caller's own.
-            Duration::ZERO
-        }
-    }
-
-    /// Whether the group's last acknowledged lease was in this data set, so that no restart or failover can have lost
-    /// one since.
-    fn has_recorded(&self, data_set: &DataSetId) -> bool {
-        self.term.as_ref().is_some_and(|term| term.data_set.as_ref() == Some(data_set))
-    }
-
-    /// Parks the lease in the caller's name until `expires`. The token stays as it is, because no term begins.
-    fn write_parked_lease(&mut self, request: &AcquireRequest, strict: Strictness, expires: Duration) {
-        let holder = parked_by(&request.caller.id);
-        self.lease = Some(Lease { holder: holder.clone(), expires: Some(expires) });
-
-        let term = self.term.get_or_insert_default();
-        term.holder = holder;
-        // Lets `acquire` reject the caller's earlier attempts if they arrive late.
-        term.attempt = request.attempt;
-        term.until = Some(expires);
-        term.strict = Some(strict);
-    }
-
-    /// Records the data set in which replicas have acknowledged the caller's parked lease, and says who holds the
-    /// lease. Changes nothing if the lease or the data set has changed meanwhile.
-    ///
-    /// The lease then stays parked for the longest ttl from now. A leader in an earlier data set may have renewed its
-    /// lease until a moment ago, and that lease must expire first.
-    fn confirm_parked(
+    /// Records a new data set in which a quorum has acknowledged a write, and parks the lease from now on. A leader in an
+    /// earlier data set may have renewed its lease until a moment ago.
+    fn confirm_data_set(
         &mut self,
-        operation: &LeaseOperation,
         data_set: &DataSetId,
+        strict: Option<Strictness>,
         server: ServerState<'_>,
     ) -> Result<Answer, CallError> {
-        if self.is_parked_by(&operation.id) && data_set == server.data_set {
-            let strict = operation.strict.expect("only strict mode parks a lease");
-            // With too many replicas attached, the acknowledgements prove nothing: another primary could get a quorum.
-            server.refuse_excess_replicas(strict.replicas)?;
-
-            let (lease, term) = self.lease_and_term();
-            lease.expires = Some(server.now.saturating_add(term.longest_ttl(strict)));
-            term.until = lease.expires;
-            term.data_set = Some(server.data_set.clone());
+        // With too many replicas attached, the acknowledgements prove nothing: another primary could get a quorum.
+        server.refuse_excess_replicas(strict.map_or(0, |strict| strict.replicas))?;
+        let recorded = self.term.as_ref().and_then(|term| term.data_set.as_ref());
+        if data_set != server.data_set || recorded == Some(data_set) {
+            return Ok(Answer::Outdated);
         }
-        Ok(self.look(server.now))
+        self.term.get_or_insert_default().data_set = Some(data_set.clone());
+        self.lost_at = Some(server.now);
+        Ok(Answer::Recorded)
     }
 
-    /// Takes back a win that too few replicas have acknowledged. Nobody has led in that term, so it is removed from the
+    /// Takes back a win on a server that may not be the primary. Nobody has led in that term, so it is removed from the
     /// history.
     fn withdraw(&mut self, id: &InstanceId, token: u64, now: Duration) -> Answer {
         if self.is_held_by_another_term(id, token) {
@@ -636,6 +544,14 @@ impl AcquireRequest {
     }
 }
 
+impl ReplicaCheck {
+    /// The reply with any answer but a win.
+    fn reply(&self, answer: Answer, server: ServerState<'_>) -> ScriptReply {
+        let data_set = self.is_new_data_set.then(|| server.data_set.clone());
+        ScriptReply { answer, data_set, counted: self.counted }
+    }
+}
+
 impl ServerState<'_> {
     /// The Unix time.
     fn time(self) -> Duration {
@@ -661,6 +577,14 @@ impl ServerState<'_> {
 }
 
 impl StoredTerm {
+    /// Records the leader's mode. One that is not strict forgets the data set, so that the next strict instance parks the lease.
+    fn set_strictness(&mut self, strict: Option<Strictness>) {
+        self.strict = strict;
+        if strict.is_none() {
+            self.data_set = None;
+        }
+    }
+
     /// Changes the recorded expiry, if there is one. Other instances wait until then if the lease vanishes.
     fn update_expiry(&mut self, expires: Duration) {
         if self.until.is_some() {
@@ -700,8 +624,7 @@ impl StoredTerm {
         })
     }
 
-    /// The longer of the recorded longest ttl and the caller's. Instances can have different settings, and a parked
-    /// lease must outlast the leases of them all.
+    /// The longer of the recorded longest ttl and the caller's. Instances can have different settings.
     fn longest_ttl(&self, strict: Strictness) -> Duration {
         self.strict.map_or(strict.longest, |known| known.longest.max(strict.longest))
     }
@@ -714,10 +637,16 @@ fn no_token_left(last: u64, floor: u64) -> CallError {
 
 /// A lease that is reserved for a better standby looks briefly parked, so that the caller soon tries again.
 fn reserved_lease() -> HeldLease {
-    HeldLease { holder: PARKED_PREFIX.into(), token: None, remaining: Some(RESERVED_RETRY), strict: None }
+    HeldLease {
+        holder: PARKED_PREFIX.into(),
+        token: None,
+        remaining: Some(RESERVED_RETRY),
+        ttl: None,
+        strict: None,
+    }
 }
 
-/// The value of a lease that this instance has parked.
+/// Marks an id as one that has not led with the recorded token.
 fn parked_by(id: &InstanceId) -> InstanceId {
     InstanceId::from(&*format!("{PARKED_PREFIX}{id}"))
 }

@@ -1,8 +1,7 @@
 //! Turns an operation into a script's command, and the script's reply into an answer. No I/O.
 //!
-//! Strict mode (`store/strict.rs`) adds three things to replies. A *data set* is the server's data between two restarts,
-//! failovers or full syncs. A *parked* lease keeps everybody out for a while. The *counted* replicas are their recorded
-//! number, if more were attached than configured.
+//! Strict mode (`store/strict.rs`) adds two things to replies. A *data set* is the server's data between two restarts,
+//! failovers or full syncs. The *counted* replicas are their recorded number, if more were attached than configured.
 
 use std::time::Duration;
 
@@ -12,8 +11,7 @@ use crate::base::log::{self, WarnOnce};
 use crate::base::millis;
 use crate::election::model::{
     Answer, CountedReplicas, DataSetId, FollowUpScript, Group, HeldLease, InstanceId, JobAnswer, JobScript,
-    LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply, StrictHolder, Strictness, holder_text,
-    parse_token,
+    LeaseOperation, LeaseScript, ScriptReply, Strictness, holder_text, parse_token,
 };
 use crate::election::store::standbys::{StandbyEntry, slot_fields};
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
@@ -26,20 +24,12 @@ thread_local! {
 
 /// The command that calls an operation's script. The arguments are in the order that the script's first comment gives.
 pub(crate) fn command(operation: &LeaseOperation) -> Cmd {
-    let acquire_script = match operation.strict {
-        None => script!("acquire.lua"),
-        Some(_) => script!("acquire_strict.lua"),
-    };
-    command_with_acquire_script(acquire_script, operation)
+    command_with_acquire_script(script!("acquire.lua"), operation)
 }
 
 /// The command for a session's first acquire, whose script also reads the server's eviction policy.
 pub(super) fn first_acquire_command(acquire: &LeaseOperation) -> Cmd {
-    let script = match acquire.strict {
-        None => script!("first_acquire.lua"),
-        Some(_) => script!("first_acquire_strict.lua"),
-    };
-    command_with_acquire_script(script, acquire)
+    command_with_acquire_script(script!("first_acquire.lua"), acquire)
 }
 
 /// The command for an operation. An acquire calls `acquire_script`.
@@ -48,24 +38,19 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
     let id = operation.id.as_str();
     let ttl = millis(operation.ttl);
     match operation.script {
-        LeaseScript::Acquire { attempt, floor, wait, rank, after_outage } => {
+        LeaseScript::Acquire { attempt, floor, wait, rank, after_outage, .. } => {
             // A `!` after the rank carries `after_outage`.
             let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
-            let strict_arguments = strict.map(|strict| (millis(strict.longest), strict.replicas));
-            eval(acquire_script, group, (caller(operation, floor, attempt, rank, wait), strict_arguments))
+            eval(acquire_script, group, caller(operation, floor, attempt, rank, wait))
         }
         LeaseScript::Restore { token, attempt, rank } => {
             let wait = Duration::ZERO;
             eval(script!("restore.lua"), group, caller(operation, token, attempt, rank.to_string(), wait))
         }
-        LeaseScript::Renew { token, ref data_set } => match strict {
-            None => eval(script!("renew.lua"), group, (id, token, ttl)),
-            Some(strict) => {
-                // An empty data set means that there is none to record.
-                let data_set = data_set.as_ref().map_or("", DataSetId::as_str);
-                eval(script!("renew_strict.lua"), group, (id, token, ttl, strict.replicas, data_set))
-            }
-        },
+        LeaseScript::Renew { token } => {
+            let strict_arguments = strict.map(|strict| (millis(strict.longest), strict.replicas));
+            eval(script!("renew.lua"), group, (id, token, ttl, strict_arguments))
+        }
         LeaseScript::Release { token, reason } => {
             eval(script!("release.lua"), group, (id, token, u8::from(operation.notifies()), reason))
         }
@@ -87,9 +72,10 @@ fn caller(
     rank: String,
     wait: Duration,
 ) -> impl ToRedisArgs {
-    let LeaseOperation { group, id, ttl, .. } = operation;
+    let LeaseOperation { group, id, ttl, strict, .. } = operation;
     // The `=` distinguishes empty metadata from none.
     let metadata = id.metadata().map_or_else(String::new, |text| format!("={text}"));
+    let strict = strict.map(|strict| (millis(strict.longest).to_string(), strict.replicas.to_string()));
     (
         id.as_str(),
         millis(*ttl),
@@ -100,6 +86,8 @@ fn caller(
         metadata,
         group.name(),
         group.kind().as_str(),
+        millis(operation.known_ttl()),
+        strict.unwrap_or_default(),
     )
 }
 
@@ -138,9 +126,8 @@ fn follow_up_command(operation: &LeaseOperation, follow_up: &FollowUpScript) -> 
     match follow_up {
         FollowUpScript::Announce { token } => eval(script!("announce.lua"), group, token),
         FollowUpScript::Withdraw { token } => eval(script!("withdraw.lua"), group, (id, token)),
-        FollowUpScript::ConfirmParked { data_set } => {
-            let longest_ttl = strict.map(|strict| millis(strict.longest));
-            eval(script!("confirm_parked.lua"), group, (id, data_set.as_str(), longest_ttl, replicas))
+        FollowUpScript::ConfirmDataSet { data_set } => {
+            eval(script!("confirm_data_set.lua"), group, (data_set.as_str(), replicas))
         }
         FollowUpScript::ForgetReplica { missing_since } => {
             eval(script!("forget_replica.lua"), group, (millis(*missing_since), replicas))
@@ -207,12 +194,9 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
             ("won", [token, time, data_set @ ..]) => {
                 with_data_set_if_strict(operation, parse_win(token, time, floor)?, data_set)
             }
-            ("parked", [holder, left, data_set @ ..]) if operation.strict.is_some() => {
-                let answer = parse_parked(operation, holder, left)?;
-                // A data set follows only if `ConfirmParked` must still record it, once replicas acknowledge the lease.
-                if data_set.is_empty() { Some(answer.into()) } else { with_data_set(answer, data_set) }
+            ("lost", [left, data_set @ ..]) => {
+                with_data_set_if_strict(operation, parse_lost(left)?, data_set)
             }
-            ("lost", [left]) => Some(Answer::Held(HeldLease::lost(parse_remaining(left)??)).into()),
             ("ghost", []) => Some(Answer::Outdated.into()),
             _ => None,
         },
@@ -221,7 +205,8 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
             // "resign" is a renewal that also asks the leader to step down. `left` is the lease's time left before the
             // renewal. If somebody had removed the expiry, the full ttl stands in.
             let left = parse_remaining(left)?.unwrap_or(operation.ttl);
-            with_data_set_if_strict(operation, Answer::Renewed { left, resign: word == "resign" }, data_set)
+            let renewed = Answer::Renewed { left, resign: word == "resign", proved_at: None };
+            with_data_set_if_strict(operation, renewed, data_set)
         }
         LeaseScript::Release { .. } => match (word, rest) {
             ("released", [publish_error]) => {
@@ -235,7 +220,11 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
         LeaseScript::RaiseFloor { .. } => {
             (word == "recorded" && rest.is_empty()).then(|| Answer::Recorded.into())
         }
-        LeaseScript::Look | LeaseScript::Resign { .. } => None,
+        LeaseScript::Look => match (word, rest) {
+            ("lost", [left]) => parse_lost(left).map(ScriptReply::from),
+            _ => None,
+        },
+        LeaseScript::Resign { .. } => None,
         LeaseScript::Job(ref job) => parse_job_reply(operation, job, word, rest).map(ScriptReply::from),
         LeaseScript::FollowUp(ref follow_up) => {
             parse_follow_up_reply(follow_up, word, rest).map(ScriptReply::from)
@@ -268,10 +257,12 @@ fn parse_job_reply(
 }
 
 fn parse_follow_up_reply(follow_up: &FollowUpScript, word: &str, rest: &[Value]) -> Option<Answer> {
+    use FollowUpScript::{ConfirmDataSet, ForgetReplica, Withdraw};
+
     match (follow_up, word, rest) {
-        (FollowUpScript::Withdraw { .. }, "released", []) => Some(Answer::Released),
-        (FollowUpScript::ForgetReplica { .. }, "recorded", []) => Some(Answer::Recorded),
-        (FollowUpScript::ForgetReplica { .. }, "ghost", []) => Some(Answer::Outdated),
+        (Withdraw { .. }, "released", []) => Some(Answer::Released),
+        (ConfirmDataSet { .. } | ForgetReplica { .. }, "recorded", []) => Some(Answer::Recorded),
+        (ConfirmDataSet { .. } | ForgetReplica { .. }, "ghost", []) => Some(Answer::Outdated),
         _ => None,
     }
 }
@@ -290,15 +281,13 @@ fn parse_win(token: &Value, time: &Value, floor: u64) -> Option<Answer> {
     Some(Answer::Won { token, ahead: ahead_of_server_clock })
 }
 
-/// Parses a lease that this attempt has parked. `None` if it names another instance.
-fn parse_parked(operation: &LeaseOperation, holder: &Value, left: &Value) -> Option<Answer> {
-    let lease = parse_lease(operation, holder, left)?;
-    let is_own = lease.holder.as_str().strip_prefix(PARKED_PREFIX) == Some(operation.id.as_str());
-    is_own.then_some(Answer::Held(lease))
+/// Parses the time for which a lease is parked.
+fn parse_lost(left: &Value) -> Option<Answer> {
+    Some(Answer::Held(HeldLease::lost(parse_remaining(left)??)))
 }
 
-/// Parses the details of a `held` reply: the holder, the time left and the token. The holder's three strict settings
-/// may follow, and last its metadata in a list.
+/// Parses the details of a `held` reply: the holder, the time left and the token. The holder's two strict settings
+/// and its ttl may follow, and last its metadata in a list.
 fn parse_held(operation: &LeaseOperation, details: &[Value]) -> Option<Answer> {
     let [holder, left, token, optional @ ..] = details else { return None };
     let (settings, metadata) = match optional {
@@ -310,9 +299,9 @@ fn parse_held(operation: &LeaseOperation, details: &[Value]) -> Option<Answer> {
     lease.holder = lease.holder.with_metadata(metadata);
     // The token is empty if the holder runs the Go version of this library. An invalid token counts as missing, too.
     lease.token = text(token).and_then(parse_token);
-    lease.strict = match settings {
-        [] => None,
-        [replicas, longest, ttl] => parse_strict_holder(replicas, longest, ttl),
+    (lease.ttl, lease.strict) = match settings {
+        [] => (None, None),
+        [replicas, longest, ttl] => (parse_millis(ttl), parse_strictness(replicas, longest)),
         _ => return None,
     };
     Some(Answer::Held(lease))
@@ -329,47 +318,41 @@ fn warn_of_failed_publish(group: &str, error: &str) {
     }
 }
 
-/// Parses the lease key's value (`holder`) and its `PTTL` (`left`). The token and the strict settings stay `None`,
+/// Parses the lease key's value (`holder`) and its `PTTL` (`left`). The token and the settings stay `None`,
 /// because they come from the term key.
 fn parse_lease(operation: &LeaseOperation, holder: &Value, left: &Value) -> Option<HeldLease> {
     let Value::BulkString(holder) = holder else { return None };
     // Any program can write the key, so a long value is shortened. No instance's id is that long.
     let holder = InstanceId::from(&*shortened(&holder_text(operation.group.lease(), holder)));
-    Some(HeldLease { holder, token: None, remaining: parse_remaining(left)?, strict: None })
+    Some(HeldLease { holder, token: None, remaining: parse_remaining(left)?, ttl: None, strict: None })
 }
 
 /// Parses the holder's strict settings. `None` if they are missing or not numbers.
-fn parse_strict_holder(replicas: &Value, longest: &Value, ttl: &Value) -> Option<StrictHolder> {
-    let duration = |millis: &Value| text(millis)?.parse().ok().map(Duration::from_millis);
-    let settings = Strictness { replicas: text(replicas)?.parse().ok()?, longest: duration(longest)? };
-    Some(StrictHolder { settings, ttl: duration(ttl)? })
+fn parse_strictness(replicas: &Value, longest: &Value) -> Option<Strictness> {
+    Some(Strictness { replicas: text(replicas)?.parse().ok()?, longest: parse_millis(longest)? })
 }
 
-/// Completes a win or a renewal with the `rest` of its reply. In strict mode `rest` must name a data set, and otherwise
-/// it must be empty. `None` if the reply is invalid.
+fn parse_millis(millis: &Value) -> Option<Duration> {
+    text(millis)?.parse().ok().map(Duration::from_millis)
+}
+
+/// Completes an answer with the `rest` of its reply. In strict mode that is a list of a data set's id, which may be empty, and any
+/// counted replicas. Otherwise there is no rest. `None` if the reply is invalid.
 fn with_data_set_if_strict(
     operation: &LeaseOperation,
     answer: Answer,
     rest: &[Value],
 ) -> Option<ScriptReply> {
-    match operation.strict {
-        Some(_) => with_data_set(answer, rest),
-        None => rest.is_empty().then(|| answer.into()),
-    }
-}
-
-/// Completes an answer with the `rest` of its reply: a data set's id, or a list of that id and the counted replicas.
-/// `None` if `rest` is anything else.
-fn with_data_set(answer: Answer, rest: &[Value]) -> Option<ScriptReply> {
-    let (id, counted) = match rest {
-        [Value::Array(items)] => {
-            let (id, counted) = items.split_first()?;
-            (id, Some(parse_counted(counted)?))
-        }
-        [id] => (id, None),
+    let (id, count) = match (operation.strict, rest) {
+        (None, []) => return Some(answer.into()),
+        (Some(_), [Value::Array(items)]) => items.split_first()?,
         _ => return None,
     };
-    Some(ScriptReply { answer, data_set: Some(DataSetId::from(text(id)?)), counted })
+    let data_set = Some(text(id)?).filter(|id| !id.is_empty()).map(DataSetId::from);
+    let counted = if count.is_empty() { None } else { Some(parse_counted(count)?) };
+    // A win is confirmed by its data set.
+    let is_complete = data_set.is_some() || !matches!(answer, Answer::Won { .. });
+    is_complete.then_some(ScriptReply { answer, data_set, counted })
 }
 
 /// Parses `[replicas]` or `[replicas, missing_since]`, where `missing_since` is the server's Unix time in milliseconds.

@@ -30,9 +30,7 @@ pub(super) fn unwrap_and_warn_of_eviction(group: &str, reply: &mut Value) {
 /// What this policy can evict. The `volatile` policies evict only keys with an expiry, which tasks do not have.
 fn endangered(policy: &str) -> &'static str {
     match policy.starts_with("volatile") {
-        true => {
-            "leases, which allows two leaders at once, the locks of unique tasks, and batches and results"
-        }
-        false => "leases, which allows two leaders at once, and queued or delayed tasks, which are then lost",
+        true => "leases, the locks of unique tasks, and batches and results",
+        false => "leases, the records of groups, and queued or delayed tasks, which are then lost",
     }
 }

@@ -90,6 +90,12 @@ impl Probe {
         reply.is_err_and(|error| error.code() == Some(ErrorCode::CrossSlot))
     }
 
+    /// Whether the server or the ACL refuses `WAIT`.
+    pub(crate) fn refuses_wait(&mut self, group: &Group, deadline: &Deadline) -> bool {
+        let reply = self.call::<Value>(group.lease(), cmd("WAIT").arg(0).arg(1), deadline);
+        reply.is_err_and(|error| error.is_refused_for_good())
+    }
+
     /// Whether the server would accept writes as a replica. False if it does not say.
     pub(crate) fn is_writable_as_replica(&mut self, group: &Group, deadline: &Deadline) -> bool {
         // A server may list the setting under either name, or both.

@@ -3,6 +3,7 @@
 //! A release first wakes only the *successor*, the follower that should lead next. The session notifies the other
 //! followers after a short *head start*, so that their attempts do not slow the successor down.
 
+mod primary;
 mod strict;
 mod volunteer;
 
@@ -31,6 +32,7 @@ pub(super) struct RedisSession {
 
 impl Session for RedisSession {
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
+        let began_at = Instant::now();
         let (mut results, mut route) = if batch.iter().all(|operation| operation.strict.is_none()) {
             let replica_wait = None;
             let (replies, _, route) = self.exchange(batch, replica_wait, deadline);
@@ -45,6 +47,8 @@ impl Session for RedisSession {
             .iter()
             .zip(&results)
             .any(|(operation, result)| suggests_replaced_primary(operation, result));
+        // A missing proof is no reason to reconnect, which needs a Sentinel too.
+        let results = self.require_primary(batch, results, began_at, &mut route, deadline);
         if suspects_failover {
             // The next call reconnects, which checks whether the server is still the primary.
             self.connection.disconnect();
@@ -98,8 +102,9 @@ impl RedisSession {
             } else {
                 command(operation)
             };
-            let has_caller = is_acquire(operation) || matches!(operation.script, LeaseScript::Restore { .. });
-            if has_caller && operation.strict.is_none() && self.connection.is_ephemeral() {
+            let notes_loss = is_acquire(operation)
+                || matches!(operation.script, LeaseScript::Restore { .. } | LeaseScript::RaiseFloor { .. });
+            if notes_loss && self.connection.is_ephemeral() {
                 call.arg("ephemeral");
             }
             request.add(&call);

@@ -85,7 +85,7 @@ const BUGS: [Bug; 14] = [
     },
     Bug {
         does: "write the lease before all checks",
-        before: "if arg[1] == 'HMGET' and arg[3] == 'token' and #ARGV == 9 then
+        before: "if arg[1] == 'HMGET' and arg[3] == 'token' and #ARGV > 9 then
           call('SET', KEYS[1], ARGV[1], 'PX', ARGV[2]) end",
         after: "",
         noticed_by: an_invalid_token_is_an_error_that_names_the_term_key_and_nothing_is_written,
@@ -100,7 +100,7 @@ const BUGS: [Bug; 14] = [
     Bug {
         does: "forget the last token",
         before: "",
-        after: "fields.token = fields.token and #ARGV == 9 and '0' or fields.token",
+        after: "fields.token = fields.token and #ARGV > 9 and '0' or fields.token",
         noticed_by: || on_redis(tokens_grow_up_to_the_largest_one),
     },
     Bug {
@@ -139,9 +139,9 @@ const BUGS: [Bug; 14] = [
     },
     Bug {
         does: "do not park a lease again after its acknowledgement",
-        before: "if arg[1] == 'PEXPIRE' and string.find(call('GET', KEYS[1]) or '', '^hold/') then return 1 end",
+        before: "if arg[3] == 'acknowledged' and arg[5] == 'lost_at' then arg[6] = '0' end",
         after: "",
-        noticed_by: strict::an_instance_confirms_only_the_lease_that_it_parked_in_this_data_set,
+        noticed_by: strict::only_the_present_data_set_is_confirmed_and_only_once,
     },
     Bug {
         does: "do not record when a renewed lease expires",

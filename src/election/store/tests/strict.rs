@@ -6,8 +6,7 @@ use servers::wait_until;
 
 use super::*;
 use crate::checks::Finding;
-use crate::election::model::{FollowUpScript, StrictHolder};
-use crate::election::store::redis::codec::command;
+use crate::election::model::FollowUpScript;
 
 /// The longest ttl of a group in which the test waits for a parked lease to expire.
 const LONGEST: Duration = Duration::from_millis(100);
@@ -28,8 +27,7 @@ impl TestInstance {
     #[track_caller]
     fn park(&mut self) -> Duration {
         let lease = expect_held(self.acquire_above(0));
-        assert_eq!((lease.holder.as_str(), lease.token), (&*format!("hold/{}", self.id), None));
-        assert!(lease.is_parked());
+        assert!(lease.is_lost(), "{lease:?}");
         lease.remaining.expect("a parked lease expires")
     }
 
@@ -65,6 +63,7 @@ impl TestInstance {
     fn end(&self, server: &Server) {
         server.command(&["DEL", self.group.lease()]);
         server.command(&["HSET", self.group.term(), "until", "0"]);
+        server.command(&["HDEL", self.group.term(), "lost_at"]);
     }
 }
 
@@ -81,14 +80,13 @@ fn the_first_lease_of_a_group_is_parked_and_the_next_one_is_not(store: &TestStor
         (store.instance(&group, "a").with_short_ttl(), store.instance(&group, "b").with_short_ttl());
     let Some(parked_for) = a.park_in_time() else { return };
     (store.elapse)(parked_for);
+    let token = a.win();
+    a.release(token).expect("it is released, or has expired");
     // This lease must not expire by itself.
     a.ttl = TTL;
     a = a.strict(0);
     let first = a.win();
-    assert_eq!(
-        expect_held(b.acquire_above(0)).strict,
-        a.strict.map(|settings| StrictHolder { settings, ttl: TTL })
-    );
+    assert_eq!(expect_held(b.acquire_above(0)).strict, a.strict);
     expect_answer(a.release(first), Answer::Released);
     let second = b.win();
     assert!(second > first);
@@ -102,16 +100,13 @@ fn nobody_can_win_a_parked_lease_until_it_expires(store: &TestStore<'_>) {
     let begun = Instant::now();
     let parked_for = a.park();
     assert!(parked_for <= LONGEST && parked_for + begun.elapsed() >= LONGEST / 2, "{parked_for:?}");
-    let results = [a.acquire_above(0), a.renew(1), a.release(1), a.look(), b.acquire_above(0), b.look()];
+    let results = [a.acquire_above(0), a.look(), b.acquire_above(0), b.look()];
     if begun.elapsed() >= LONGEST {
         // On a slow machine the parked lease may have expired meanwhile.
         return;
     }
     results.into_iter().for_each(|result| assert!(expect_held(result).is_parked()));
     (store.elapse)(parked_for);
-    // A late attempt is outdated even if its instance has only parked the lease.
-    a.attempt = 0;
-    expect_answer(a.acquire_above(0), Answer::Outdated);
     a.win();
 }
 
@@ -125,9 +120,7 @@ fn after_an_instance_that_is_not_strict_the_lease_is_parked(store: &TestStore<'_
     let token = b.win();
     assert_eq!(expect_held(a.acquire_above(0)).strict, None);
     expect_answer(b.release(token), Answer::Released);
-    let Some(parked_for) = a.park_in_time() else { return };
-    (store.elapse)(parked_for);
-    assert!(a.win() > token);
+    a.park();
 }
 
 /// Gives the server a new data set with the same data, as a restart or a promotion does.
@@ -206,67 +199,63 @@ pub(super) fn in_another_data_set_even_the_own_lease_is_parked() {
     let mut a = instance(&server.url(), "a").strict(0);
     let first = a.win_at_once(&server);
     change_data_set(&server);
+    // The usual rule for a new server would park it too.
+    server.command(&["HDEL", a.group.term(), "server"]);
     a.park();
-    assert_eq!(server.command(&["GET", a.group.lease()]).text(), "hold/a");
-    assert!(matches!(a.renew(first), Ok(Answer::Held(lease)) if lease.is_parked()));
     a.end(&server);
     assert!(a.win() > first);
 }
 
 #[test]
 #[ignore = "needs a server"]
-fn a_new_data_set_is_recorded_after_renewals_for_the_longest_ttl() {
+fn a_renewal_confirms_a_new_data_set_and_the_next_term_waits_from_then() {
     let server = Server::start();
     let mut a = instance(&server.url(), "a").strict(0);
     let token = a.win_at_once(&server);
     let (term, old) = (a.group.term().to_owned(), data_set(&server));
-    assert_eq!(server.command(&["HGET", &term, "lineage"]).text(), old);
     change_data_set(&server);
-    let new = data_set(&server);
-    assert_ne!(new, old);
-    for _ in 0..2 {
-        assert!(matches!(a.renew(token), Ok(Answer::Renewed { .. })));
-    }
-    let recorded = server.command(&["HGET", &term, "lineage"]);
-    assert_eq!(recorded.text(), old, "a lease in the old data set may last");
-    // With a longest ttl of zero, it has passed already.
-    a.strict = Some(Strictness { replicas: 0, longest: Duration::ZERO });
-    assert!(matches!(a.renew(token), Ok(Answer::Renewed { .. })));
-    assert_eq!(server.command(&["HGET", &term, "lineage"]).text(), new);
+    a.keeps_term(token);
+    assert_eq!(server.command(&["HGET", &term, "acknowledged"]).text(), data_set(&server));
+    assert_eq!(
+        server.command(&["HGET", &term, "lineage"]).text(),
+        old,
+        "a lease in the old data set may last"
+    );
+
     expect_answer(a.release(token), Answer::Released);
+    assert!(a.park() > TTL / 2);
+    a.end(&server);
     a.win();
 }
 
 #[test]
 #[ignore = "needs a server"]
-pub(super) fn an_instance_confirms_only_the_lease_that_it_parked_in_this_data_set() {
+pub(super) fn only_the_present_data_set_is_confirmed_and_only_once() {
     let server = Server::start();
-    let a = instance(&server.url(), "a").strict(0);
-    let here = data_set(&server);
-    let (lease, term) = (a.group.lease(), a.group.term());
-    let confirm = |data_set: &str| {
-        let confirm =
-            a.operation(LeaseScript::FollowUp(FollowUpScript::ConfirmParked { data_set: data_set.into() }));
-        let packed = command(&confirm).get_packed_command();
-        let Ok(redis::Value::Array(words)) = redis::parse_redis_value(&packed) else { panic!("a command") };
-        let words = words.iter().map(|word| match word {
-            redis::Value::BulkString(word) => String::from_utf8(word.clone()).expect("text"),
-            word => panic!("{word:?}"),
-        });
-        let words: Vec<_> = words.collect();
-        server.command(&words.iter().map(String::as_str).collect::<Vec<_>>());
-        server.command(&["HGET", term, "lineage"])
+    let mut a = instance(&server.url(), "a").strict(0);
+    let mut confirm = |data_set: &str| {
+        a.act(LeaseScript::FollowUp(FollowUpScript::ConfirmDataSet { data_set: data_set.into() }))
     };
-    for (value, id, succeeds) in
-        [("hold/a", &*here, true), ("hold/b", &here, false), ("a", &here, false), ("hold/a", "other", false)]
-    {
-        server.command(&["DEL", term]);
-        server.command(&["SET", lease, value, "PX", "1000"]);
-        let recorded = confirm(id);
-        let left = server.command(&["PTTL", lease]).int();
-        assert_eq!(recorded == Reply::Text(here.clone()), succeeds, "{value} in {id}: {recorded:?}");
-        assert_eq!(left > 1000, succeeds, "{value} in {id}: {left} ms left");
-    }
+    expect_answer(confirm("other"), Answer::Outdated);
+    expect_answer(confirm(&data_set(&server)), Answer::Recorded);
+    expect_answer(confirm(&data_set(&server)), Answer::Outdated);
+    a.park();
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_strict_leader_puts_its_lease_back_only_with_a_quorum() {
+    let (server, [replica]) = primary_with();
+    let mut a = instance(&server.plain_url(), "a").strict(1);
+    let token = a.win_at_once(&server);
+    let restore = Action::Restore { token, attempt: 9, rank: Rank::DEFAULT };
+    server.command(&["FLUSHALL"]);
+    assert!(matches!(a.act(restore), Ok(Answer::Renewed { .. })));
+    assert_eq!(expect_held(a.look()).strict, a.strict);
+
+    server.command(&["FLUSHALL"]);
+    replica.freeze();
+    a.act(restore).expect_err("no replica acknowledges it");
 }
 
 #[test]
@@ -310,21 +299,6 @@ pub(super) fn a_lease_that_vanished_is_parked_by_everyone_but_its_holder() {
 
 #[test]
 #[ignore = "needs a server"]
-fn a_parked_lease_that_vanished_is_parked_again() {
-    let server = Server::start();
-    let (mut a, mut b) = (instance(&server.url(), "a"), instance(&server.url(), "b"));
-    b.group = a.group.clone();
-    (a, b) = (a.strict(0), b.strict(0));
-    // There has been no term yet, so the term key has no ttl.
-    let whole = a.park();
-    server.command(&["DEL", a.group.lease()]);
-    assert!(b.park() > whole / 2, "the rest of its time");
-    server.command(&["DEL", a.group.lease()]);
-    assert!(a.park() > whole / 2, "parking the lease first did not make this instance its holder");
-}
-
-#[test]
-#[ignore = "needs a server"]
 fn after_the_clock_was_set_back_no_lease_lasts_longer_than_the_longest_ttl() {
     let server = Server::start();
     let (mut a, mut b) = (instance(&server.url(), "a"), instance(&server.url(), "b"));
@@ -332,7 +306,7 @@ fn after_the_clock_was_set_back_no_lease_lasts_longer_than_the_longest_ttl() {
     (a, b) = (a.strict(0), b.strict(0));
     a.park();
     for other in [false, true] {
-        set_clock_back(&server, &a.group);
+        server.command(&["HINCRBY", a.group.term(), "lost_at", "7200000"]);
         let lease = expect_held(if other { b.acquire_above(0) } else { a.acquire_above(0) });
         assert!(lease.is_parked() && lease.remaining.is_some_and(|left| left <= TTL), "{lease:?}");
     }
@@ -371,7 +345,7 @@ fn a_win_without_a_quorum_is_released_without_a_notification() {
 
 #[test]
 #[ignore = "needs a server"]
-fn a_parked_lease_without_a_quorum_is_an_error_and_can_be_confirmed_later() {
+fn a_new_data_set_without_a_quorum_is_an_error_and_can_be_confirmed_later() {
     let server = Server::start();
     let replica = replica_of(&server);
     let mut a = instance(&server.url(), "a").strict(1);
@@ -380,16 +354,15 @@ fn a_parked_lease_without_a_quorum_is_an_error_and_can_be_confirmed_later() {
         let message = expect_refused(a.acquire_above(0), ErrorClass::Transient);
         assert!(message.contains("only 0 did in time"), "{message}");
         let handshakes = server.admin().calls("hello");
-        assert!(expect_held(a.look()).is_parked());
+        a.look().expect("an answer");
         // It must connect again, since the primary may have been replaced.
         assert_eq!(server.admin().calls("hello"), handshakes + 1);
-        assert_eq!(server.command(&["HEXISTS", a.group.term(), "lineage"]), Reply::Int(0));
+        assert_eq!(server.command(&["HEXISTS", a.group.term(), "acknowledged"]), Reply::Int(0));
     }
-    // Once the replica acknowledges it, the same parked lease is confirmed, and lasts for the longest ttl again.
-    server.command(&["PEXPIRE", a.group.lease(), "15000"]);
+    // The wait begins once the replica acknowledges an attempt.
     replica.thaw();
     wait_until(|| matches!(a.acquire_above(0), Ok(Answer::Held(_))));
-    assert!(server.command(&["PTTL", a.group.lease()]).int() > 15_000);
+    assert!(expect_held(a.look()).remaining > Some(TTL / 2));
     a.end(&server);
     a.win();
     assert_eq!(server.command(&["HGET", a.group.term(), "lineage"]).text(), data_set(&server));
@@ -580,11 +553,7 @@ fn the_largest_longest_ttl_of_a_group_counts() {
     let mut b = instance(&server.url(), "b").with_short_ttl();
     b.group = a.group.clone();
     a.win_at_once(&server);
-    assert_eq!(
-        expect_held(b.acquire_above(0)).strict.map(|holder| holder.settings),
-        a.strict,
-        "and the settings can be compared"
-    );
+    assert_eq!(expect_held(b.acquire_above(0)).strict, a.strict, "and the settings can be compared");
     server.command(&["DEL", a.group.lease()]);
     assert!(b.park() > TTL / 2, "a lease that vanished");
     b.end(&server);

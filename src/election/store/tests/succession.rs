@@ -18,7 +18,14 @@ impl Fleet {
         self.caller.id = id.into();
         self.caller.attempt += 1;
         let (attempt, rank) = (self.caller.attempt, Rank::new(0, priority));
-        match self.caller.act(Action::Acquire { attempt, floor: 0, wait: TTL, rank, after_outage }) {
+        match self.caller.act(Action::Acquire {
+            attempt,
+            floor: 0,
+            wait: TTL,
+            rank,
+            after_outage,
+            seen_ttl: TTL,
+        }) {
             Ok(Answer::Won { token, .. }) => Some(token),
             Ok(Answer::Held(_)) => None,
             other => panic!("{other:?}"),

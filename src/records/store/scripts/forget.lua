@@ -1,5 +1,5 @@
 -- Deletes the record of a group or a shard, unless it is in use. What keeps a later term safe stays: the last fencing token,
--- and the longest ttl and the counted replicas of strict mode.
+-- what parks a lost lease, and the longest ttl and the counted replicas of strict mode.
 -- KEYS: lease, term; for a group, also its membership record and its roster.
 -- ARGV: 1 if the lease key can have another program's value, which does not count as use.
 -- Returns 1, or 0 if it is in use.
@@ -18,11 +18,12 @@ local refused = check_write(term_key)
 if refused then return refused end
 if is_held() or membership and redis.call('PTTL', membership) ~= -2 then return 0 end
 
-local token, longest, counted = unpack(redis.call('HMGET', term_key, 'token', 'longest', 'counted'))
+local names = {'token', 'until', 'ttl', 'server', 'lost_at', 'longest', 'counted'}
+local values = redis.call('HMGET', term_key, unpack(names))
 local function keep()
-  if token then redis.call('HSET', term_key, 'token', token) end
-  if longest then redis.call('HSET', term_key, 'longest', longest) end
-  if counted then redis.call('HSET', term_key, 'counted', counted) end
+  for at, name in ipairs(names) do
+    if values[at] then redis.call('HSET', term_key, name, values[at]) end
+  end
 end
 -- A user who may not write them back has to fail before the deletion.
 keep()

@@ -1,11 +1,13 @@
 -- Reads the server's time, and each group's lease and fields of its term key. A user without the right to TIME gets no time.
 -- KEYS: lease and term of each group.
 -- ARGV: whether to refuse a replica (1 or 0), then the fields.
--- Returns the time, and for each group its holder, the lease's remaining ms, and the names and values of the fields that it has.
+-- Returns the time, and for each group its holder, the ms for which the lease lasts or is parked, and the names and
+-- values of the fields that it has.
 --#include "../../../lua/time.lua"
 --#include "../../../election/store/redis/scripts/includes/check_write.lua"
 --#include "../../../election/store/redis/scripts/includes/unconfirmed.lua"
 --#include "../../../election/store/redis/scripts/includes/held.lua"
+--#include "../../../election/store/redis/scripts/includes/parked.lua"
 --#include "../../../election/store/redis/scripts/includes/terms.lua"
 
 local refuses_replica, fields = ARGV[1] == '1', {unpack(ARGV, 2)}
@@ -43,7 +45,8 @@ local function read_group(lease, term_key)
       found[#found + 1] = values[at]
     end
   end
-  return {holder, redis.call('PTTL', lease), found}
+  local parked_for = is_reader and not holder and read_time_parked(term_key)
+  return {holder, parked_for or redis.call('PTTL', lease), found}
 end
 
 local groups = {}

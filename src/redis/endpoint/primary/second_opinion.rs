@@ -89,8 +89,12 @@ mod tests {
 
     #[test]
     fn a_second_opinion_is_void_once_the_vote_changes_or_its_server_works() {
-        let vote =
-            |port| Vote { server: Address::Tcp { host: "redis".to_owned(), port }, epoch: 0, run_id: None };
+        let vote = |port| Vote {
+            server: Address::Tcp { host: "redis".to_owned(), port },
+            epoch: 0,
+            run_id: None,
+            replicas: 0,
+        };
         let named = |port| PollResult::Named { vote: vote(port), is_same_connection: true };
         let now = Instant::from_millis(0);
         let failing = || {

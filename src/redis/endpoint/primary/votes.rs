@@ -21,6 +21,8 @@ pub(in crate::redis) struct Vote {
     pub(in crate::redis) epoch: u64,
     /// The id of the server's process, if the Sentinel tells it. It shows that two addresses are one server.
     pub(in crate::redis) run_id: Option<String>,
+    /// How many replicas it lists, whether or not they are up; zero if the ACL hides that.
+    pub(in crate::redis) replicas: u32,
 }
 
 /// How one poll of a Sentinel has ended.
@@ -191,7 +193,7 @@ impl Votes {
     pub(in crate::redis) fn candidates(&self) -> Vec<PrimaryCandidate> {
         let mut candidates = Vec::<PrimaryCandidate>::new();
         for (number, voter) in self.voters.iter().enumerate() {
-            let Some(Vote { server, epoch, run_id }) = &voter.vote else { continue };
+            let Some(Vote { server, epoch, run_id, .. }) = &voter.vote else { continue };
             if let Some(candidate) = candidates.iter_mut().find(|it| it.server == *server) {
                 candidate.epoch = candidate.epoch.max(*epoch);
                 candidate.sentinels.push(number);
@@ -275,6 +277,13 @@ impl Votes {
     /// Whether this Sentinel failed or was silent when it was last asked.
     pub(in crate::redis) fn is_absent(&self, sentinel: usize) -> bool {
         self.voters[sentinel].has_failed || self.voters[sentinel].silent_at.is_some()
+    }
+
+    /// How many Sentinels may yet name a server in time, if all were asked at `since`.
+    pub(in crate::redis) fn count_responsive(&self, since: Instant) -> usize {
+        let is_responsive =
+            |voter: &&Voter| !voter.has_failed || (voter.silent_at.is_none() && !voter.has_answered(since));
+        self.voters.iter().filter(is_responsive).count()
     }
 
     /// Whether a connection has stopped waiting for a poll that has not ended yet. That Sentinel may just be distant.
@@ -374,7 +383,7 @@ mod tests {
         let second = |number: usize| Instant::from_millis(1000 * number as u64);
         let server = |port| Address::Tcp { host: "redis".to_owned(), port };
         let named = |port| PollResult::Named {
-            vote: Vote { server: server(port), epoch: port.into(), run_id: None },
+            vote: Vote { server: server(port), epoch: port.into(), run_id: None, replicas: 0 },
             is_same_connection: false,
         };
         // Sentinel N votes in second N, and only the last one names the old server. A tie needs no further lapse.
@@ -399,6 +408,7 @@ mod tests {
         let mut votes = Votes::new(3);
         for (sentinel, port) in [1, 2, 2].into_iter().enumerate() {
             let vote = Vote {
+                replicas: 0,
                 server: Address::Tcp { host: "redis".to_owned(), port },
                 epoch: port.into(),
                 run_id: None,

@@ -251,7 +251,7 @@ mod tests {
         let plain = read_as("plain", &server.url(), MAX_PLAIN_READ);
         assert_eq!(plain.len(), 45);
         for protocol in ["resp2", "resp3"] {
-            let url = format!("{}?protocol={protocol}", server.url());
+            let url = format!("{}&protocol={protocol}", server.url());
             assert_eq!(read_as(protocol, &url, MAX_PLAIN_READ + 1), plain, "{protocol}");
         }
     }

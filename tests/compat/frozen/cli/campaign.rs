@@ -120,7 +120,6 @@ fn strict_mode_parks_the_lease_of_a_new_server_for_the_longest_ttl() {
     for line in [format!("campaign {options} --format text"), format!("run {options} -- true")] {
         let redis = Redis::start();
         let _candidate = redis.cli(line).spawn();
-        wait_until(|| redis.command(&format!("TTL {KEY}")) > Some(3000));
         redis.shows(STATUS, json!({"holder": null, "remaining_ms": NUMBER}));
     }
 }

@@ -93,7 +93,10 @@ fn the_option_overrides_the_url_in_the_environment() {
 #[test]
 fn every_command_connects_with_tls() {
     let Some(redis) = Redis::tls() else { return };
-    let options = format!("--redis {} --tls-ca ca.pem --tls-cert cert.pem --tls-key key.pem", redis.url());
+    let options = format!(
+        "--redis {}?ephemeral=true --tls-ca ca.pem --tls-cert cert.pem --tls-key key.pem",
+        redis.url()
+    );
 
     // With a finished run, a job, a task to cancel and one to purge, every command has something to find.
     redis.cli(format!("run --group once --ttl 1h {options}")).script("exit 7").exits(7);

@@ -69,7 +69,7 @@ fn a_crontabs_job_runs_on_request() {
 fn a_user_needs_only_the_keys_and_channels_of_the_prefix() {
     let redis = Redis::start();
     redis.command("ACL SETUSER app on >secret resetchannels ~app:* &app:* +@all");
-    let url = format!("redis://app:secret@{}", redis.address());
+    let url = format!("redis://app:secret@{}?ephemeral=true", redis.address());
     let store = RedisStore::open(&url).expect("a valid URL").with_lease_prefix("app:");
     let _shards = member(store, &["acme"]).start().expect("valid options");
     redis.wait_for_status(prefixed(&format!("shards --group example --check --redis {url}")), 0);

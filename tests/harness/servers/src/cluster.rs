@@ -76,7 +76,7 @@ impl Cluster {
     /// The URL with the addresses of all nodes.
     pub fn url(&self) -> String {
         let addresses: Vec<_> = self.nodes.iter().map(|it| it.address().to_string()).collect();
-        format!("redis-cluster://{}", addresses.join(","))
+        format!("redis-cluster://{}?ephemeral=true", addresses.join(","))
     }
 
     pub fn node(&self, index: usize) -> &Server {

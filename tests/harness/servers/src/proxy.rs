@@ -121,6 +121,11 @@ impl Proxy {
     }
 
     pub fn url(&self) -> String {
+        format!("{}?ephemeral=true", self.plain_url())
+    }
+
+    /// The URL with default options.
+    pub fn plain_url(&self) -> String {
         format!("redis://127.0.0.1:{}/", self.port)
     }
 

@@ -40,7 +40,7 @@ impl Relay {
     }
 
     pub fn url(&self) -> String {
-        format!("redis://{}", self.address)
+        format!("redis://{}?ephemeral=true", self.address)
     }
 
     /// Lets it accept connections until the process ends, and returns its URL.

@@ -45,7 +45,7 @@ impl Sentinels {
     /// The URL with the sentinels' addresses.
     pub fn url(&self) -> String {
         let addresses: Vec<_> = self.sentinels.iter().map(|it| it.address().to_string()).collect();
-        format!("redis-sentinel://{}/{MASTER}", addresses.join(","))
+        format!("redis-sentinel://{}/{MASTER}?ephemeral=true", addresses.join(","))
     }
 
     pub fn sentinel(&self, index: usize) -> &Server {
@@ -105,7 +105,7 @@ impl Sentinels {
 /// The URL of the sentinels behind these proxies.
 pub fn url_through(proxies: &[Proxy]) -> String {
     let addresses: Vec<_> = proxies.iter().map(|it| it.address().to_string()).collect();
-    format!("redis-sentinel://{}/{MASTER}", addresses.join(","))
+    format!("redis-sentinel://{}/{MASTER}?ephemeral=true", addresses.join(","))
 }
 
 /// The port of the master that the sentinel names.

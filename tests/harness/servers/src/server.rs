@@ -80,12 +80,23 @@ impl Server {
         (Ipv4Addr::LOCALHOST, self.port).into()
     }
 
+    /// With this URL, a new group has a leader at once although the server has just started.
     pub fn url(&self) -> String {
+        format!("{}?ephemeral=true", self.plain_url())
+    }
+
+    /// The URL with default options.
+    pub fn plain_url(&self) -> String {
         format!("redis://127.0.0.1:{}/", self.port)
     }
 
+    /// The URL of this node's cluster.
+    pub fn cluster_url(&self) -> String {
+        self.url().replace("redis:", "redis-cluster:")
+    }
+
     pub fn unix_url(&self) -> String {
-        format!("redis+unix://{}", self.socket().display())
+        format!("redis+unix://{}?ephemeral=true", self.socket().display())
     }
 
     pub fn socket(&self) -> PathBuf {

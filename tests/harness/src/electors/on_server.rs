@@ -6,7 +6,8 @@ use std::sync::{Arc, Mutex};
 use taskrunner::election::{Builder, Elector};
 
 use super::super::{Admin, CAP, Proxy, Reply, Server, eventually, wait_until};
-use super::{store_at, term_of};
+use super::{key_of, store_at, term_of};
+use crate::unique_group;
 
 /// Makes a leader renew at once: it verifies its lease when it loses its subscription. Waits until the group has this
 /// many subscriptions, and closes all that the server has. Another early renewal in the term takes a tenth of the ttl.
@@ -38,6 +39,13 @@ pub fn hold_winning_attempt(admin: &mut Admin, key: &str, proxy: &Proxy) {
 /// Publishes the release of a term that never was. Every follower makes an attempt.
 pub fn notify(admin: &mut Admin, key: &str) {
     admin.command(&["PUBLISH", &format!("{key}:wake"), "1"]);
+}
+
+/// A group that has had a term, so that it gets a leader at once without an ephemeral URL.
+pub fn known_group(admin: &mut Admin, name: &str) -> String {
+    let group = unique_group(name);
+    admin.command(&["HSET", &term_of(&key_of(&group)), "token", "1"]);
+    group
 }
 
 /// Lets the lease end in a moment. Returns when, in µs of the server's clock.
@@ -126,20 +134,28 @@ pub fn settles(admin: &mut Admin, follower: &Elector) {
 
 /// A host name that can move to another server, as in a failover.
 #[derive(Clone)]
-pub struct Name(Arc<Mutex<SocketAddr>>);
+pub struct Name {
+    address: Arc<Mutex<SocketAddr>>,
+    url: &'static str,
+}
 
 impl Name {
     pub fn of(server: &Server) -> Self {
-        Self(Arc::new(Mutex::new(server.address())))
+        Self { address: Arc::new(Mutex::new(server.address())), url: "redis://leases.test?ephemeral=true" }
+    }
+
+    /// The same name in a URL with default options.
+    pub fn plain(self) -> Self {
+        Self { url: "redis://leases.test", ..self }
     }
 
     pub fn move_to(&self, server: &Server) {
-        *self.0.lock().expect("no panic") = server.address();
+        *self.address.lock().expect("no panic") = server.address();
     }
 
     pub fn builder(&self, group: &str) -> Builder {
-        let address = Arc::clone(&self.0);
-        let store = store_at("redis://leases.test");
+        let address = Arc::clone(&self.address);
+        let store = store_at(self.url);
         let resolve = move |_: &str, _: u16| Ok(vec![*address.lock().expect("no panic")]);
         Elector::builder(store.with_resolver(resolve), group)
     }

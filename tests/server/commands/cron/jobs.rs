@@ -38,7 +38,7 @@ fn a_job_gets_its_variables_shell_and_input_but_no_credentials() {
          @every 500ms echo \"$0 $(tr '\\n' +)\"%one%$two\n",
     );
     let mut command = fleet.command(&["cron", "--group", "shop", "crontab"]);
-    command.env("REDIS_URL", format!("redis://app:hunter2@{}", fleet.server.address()));
+    command.env("REDIS_URL", format!("redis://app:hunter2@{}?ephemeral=true", fleet.server.address()));
     command.env("TASKRUNNER_DASHBOARD_PASSWORD", "hunter2").env("INHERITED", "kept");
     let machine = Process::capture(&mut command);
     machine.prints("plain: /bin/sh two  words kept shop/plain 5%\n");

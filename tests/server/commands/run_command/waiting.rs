@@ -63,7 +63,7 @@ fn the_wait_of_once_per_for_redis_is_bounded_and_can_be_interrupted() {
 
     let mute = TcpListener::bind("127.0.0.1:0").expect("a free port");
     mute.set_nonblocking(true).expect("a socket");
-    let url = format!("redis://{}", mute.local_addr().expect("it is bound"));
+    let url = format!("redis://{}?ephemeral=true", mute.local_addr().expect("it is bound"));
     let run = scene.start(&["--once-per", "1d", "--redis", &url], "exit 7");
     let _connection = eventually(CAP, || mute.accept());
     run.signal(Signal::HUP);

@@ -52,7 +52,7 @@ fn an_opt_out_warns_once_affects_no_other_store_and_yields_to_trusted_certificat
         let server = TlsServer::start(&authority, &["--tls-auth-clients", "yes"]);
         let (certificate, key) = authority.sign(&["client"], Validity::Now);
         let shared = Tls::default().with_client_certificate(certificate, key).expect("they match");
-        let insecure = open(&format!("{}?ssl_cert_reqs=none", server.url())).with_tls(shared.clone());
+        let insecure = open(&format!("{}&ssl_cert_reqs=none", server.url())).with_tls(shared.clone());
         _ = elects(insecure.clone());
         _ = elects(insecure.clone());
         refuses(open(&server.url()).with_tls(shared), "g", &["Tls::with_ca"]);
@@ -120,7 +120,7 @@ fn a_redirect_to_an_ip_address_needs_a_certificate_for_that_address_or_the_urls_
     side_by_side([("seed.test", true), ("127.0.0.1", true), ("other.test", false)], |(name, is_accepted)| {
         let authority = Authority::new();
         let [seed, _node] = cluster(&authority, ["seed.test", name]);
-        let store = open(&format!("rediss-cluster://seed.test:{}", seed.tls_port))
+        let store = open(&format!("rediss-cluster://seed.test:{}?ephemeral=true", seed.tls_port))
             .with_tls(trusting(authority.pem()));
         let group = group_at(&seed.server, 1).0;
         match is_accepted {
@@ -144,7 +144,7 @@ fn a_primary_may_use_its_sentinels_name_only_if_it_is_announced_by_ip_address() 
     );
     let sentinel = TlsServer::sentinel(&authority, &lines);
     let store = |name: &str| {
-        let url = format!("rediss-sentinel://sentinel.test:{}/{name}", sentinel.tls_port);
+        let url = format!("rediss-sentinel://sentinel.test:{}/{name}?ephemeral=true", sentinel.tls_port);
         open(&url).with_tls(trusting(authority.pem()))
     };
     _ = elects(store("by-ip"));

@@ -1,35 +1,48 @@
 //! Settings that come from a URL, an env file or the application's Redis client.
 
-use harness::electors::{LONG, holder, leads};
+use harness::electors::{LONG, holder, key_of, known_group, leads, term_of};
 use harness::tls::{TlsServer, Validity, is_here, self_signed};
 use harness::warnings::warnings;
-use harness::{Server, in_own_process, wait_until};
+use harness::{Admin, Server, in_own_process, wait_until};
 use redis::{ConnectionAddr, IntoConnectionInfo};
 use taskrunner::election::{
-    Elector, ErrorKind, MemoryStore, PeriodicRun, RunLog, Shards, group_status, groups, history, inspect,
-    inspect_shards, once_per, resign,
+    Elector, ErrorKind, IntoLeaseStore, MemoryStore, PeriodicRun, RunLog, Shards, group_status, groups,
+    history, inspect, inspect_shards, once_per, resign,
 };
 
 use super::{elects, open, refuses, runs_tasks};
 use crate::connections::logins::{OF_SENTINEL, rights, set_user};
 
+/// Like `elects`, for a store that cannot be ephemeral.
+fn elects_on(admin: &mut Admin, store: impl IntoLeaseStore) -> Elector {
+    let elector =
+        Elector::builder(store, known_group(admin, "hosted")).ttl(LONG).start().expect("good options");
+    leads(&elector);
+    elector
+}
+
 #[test]
 fn a_redis_client_supplies_the_address_the_login_and_the_database() {
     let server = Server::start();
     // The redis crate ignores a user without a password.
-    _ = elects(redis::Client::open(format!("redis://nobody@{}", server.address())).expect("a good URL"));
+    let client = redis::Client::open(format!("redis://nobody@{}", server.address()));
+    _ = elects_on(&mut server.admin(), client.expect("a good URL"));
     set_user(&server, "a/b", &["~*", "&*", "+@all"]);
     let mut admin = server.admin();
     assert_eq!(admin.command(&["ACL", "SETUSER", "default", "-@scripting"]).text(), "OK");
     admin.command(&["SELECT", "3"]);
-    let tcp = format!("redis://a%2Fb:a%2Fb@{}/3?protocol=resp3", server.address());
-    let unix = format!("unix://{}?db=3&user=a/b&pass=a/b", server.socket().display());
+    let tcp = format!("redis://a%2Fb:a%2Fb@{}/3?protocol=resp3&ephemeral=true", server.address());
+    let unix = format!("unix://{}?db=3&user=a/b&pass=a/b&ephemeral=true", server.socket().display());
     for (group, url) in [("tcp", tcp), ("unix", unix)] {
         let client = redis::Client::open(url.as_str()).expect("a good URL");
         let info = client.get_connection_info();
-        for elector in
-            [elects(&client), elects(info), elects(info.clone()), elects(&url), elects(url.as_str())]
-        {
+        for elector in [
+            elects_on(&mut admin, &client),
+            elects_on(&mut admin, info),
+            elects_on(&mut admin, info.clone()),
+            elects(&url),
+            elects(url.as_str()),
+        ] {
             assert_eq!(holder(&mut admin, elector.key()).as_deref(), Some(elector.id()));
         }
         runs_tasks(&client, group);
@@ -51,7 +64,7 @@ fn a_redis_client_supplies_tls_and_its_opt_out() {
         };
         address.into_connection_info().expect("a good address")
     };
-    _ = elects(info(true));
+    _ = elects_on(&mut server.server.admin(), info(true));
     refuses(info(false), "g", &["Tls::with_ca"]);
 }
 
@@ -72,11 +85,11 @@ fn start_reports_a_bad_url_or_client() {
 #[test]
 fn a_password_without_its_colon_is_pointed_out_and_a_user_without_a_password_still_works() {
     let server = Server::start();
-    let store = open(&format!("redis://hunter2@{}", server.address()));
+    let store = open(&format!("redis://hunter2@{}?ephemeral=true", server.address()));
     assert!(!format!("{store:?}").contains("hunter2"));
     refuses(store, "g", &["WRONGPASS", "colon", "redis://:PASSWORD@HOST"]);
     set_user(&server, "app", &[&rights()[..], &["nopass"]].concat());
-    _ = elects(format!("redis://app@{}", server.address()));
+    _ = elects(format!("redis://app@{}?ephemeral=true", server.address()));
 }
 
 /// A Sentinel that watches this server as `m`.
@@ -89,7 +102,8 @@ fn sentinel(server: &Server, lines: &str) -> Server {
 #[test]
 fn a_sentinel_gets_the_servers_password_only_if_it_asks_and_never_with_less_encryption() {
     let server = Server::with(&["--requirepass", "hunter2"]);
-    let url = |sentinel: &Server| format!("redis-sentinel://:hunter2@{}/m", sentinel.address());
+    let url =
+        |sentinel: &Server| format!("redis-sentinel://:hunter2@{}/m?ephemeral=true", sentinel.address());
     // This one would answer AUTH with an error.
     let unprotected = sentinel(&server, "");
     _ = elects(url(&unprotected));
@@ -106,9 +120,9 @@ fn a_url_can_give_the_sentinels_a_separate_login() {
     admin.command(&["AUTH", "a+B@c"]);
     let user = [&["ACL", "SETUSER", "watch", "on", ">other"][..], &OF_SENTINEL].concat();
     assert_eq!(admin.command(&user).text(), "OK");
-    let url = format!("redis-sentinel://:hunter2@{}/m", sentinel.address());
-    _ = elects(format!("{url}?sentinel_password=a+B%40c"));
-    _ = elects(format!("{url}/2?sentinel_username=watch&sentinel_password=other"));
+    let url = format!("redis-sentinel://:hunter2@{}/m?ephemeral=true", sentinel.address());
+    _ = elects(format!("{url}&sentinel_password=a+B%40c"));
+    _ = elects(format!("{url}&db=2&sentinel_username=watch&sentinel_password=other"));
     refuses(url, "g", &["rejected the servers' login", "sentinel_password", "WRONGPASS"]);
 }
 
@@ -141,10 +155,13 @@ fn a_group_name_with_stray_characters_is_reported_once_and_keeps_its_own_key() {
 #[test]
 fn one_off_calls_take_whatever_a_builder_takes() {
     let server = Server::start();
-    let url = format!("redis://{}/3", server.address());
+    let url = format!("redis://{}/3?ephemeral=true", server.address());
     let client = redis::Client::open(&*url).expect("a good URL");
-    let shards = Shards::builder(&client, "feeds", ["a"]).ttl(LONG).start().expect("good options");
+    let shards = Shards::builder(&url, "feeds", ["a"]).ttl(LONG).start().expect("good options");
     wait_until(|| shards.held().len() == 1);
+    let mut admin = server.admin();
+    admin.command(&["SELECT", "3"]);
+    admin.command(&["HSET", &term_of(&key_of("backup")), "token", "1"]);
     once_per(&client, "backup", LONG, |_| Ok(())).expect("it runs");
     macro_rules! check {
         ($($store:expr),+) => {$(

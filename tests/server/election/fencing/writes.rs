@@ -183,7 +183,7 @@ fn only_a_database_that_never_had_the_lease_suggests_a_fence_by_key() {
     let server = Server::start();
     let elector = long_lease(&server.url(), "elsewhere").start().expect("good options");
     let fence = Fence::by_lease(&leads(&elector));
-    let mut other = connect(&format!("redis://{}/1", server.address()));
+    let mut other = connect(&format!("redis://{}/1?ephemeral=true", server.address()));
     assert!(names_failover(&fence, &mut other, "n").contains("Fence::by_key"));
     // An old primary, as a term that began after the failover finds it.
     redis::cmd("HSET").arg(term_of(elector.key())).arg("token").arg(1).exec(&mut other).expect("it runs");
@@ -238,7 +238,7 @@ fn a_fence_by_lease_needs_no_permission_for_pttl() {
 fn leader_work_on_a_cluster_writes_under_its_own_hash_tag() {
     let node = Server::with(&["--cluster-enabled", "yes"]);
     join(&[(&node, node.port())]);
-    let (cluster, url) = (format!("redis-cluster://{}", node.address()), node.url());
+    let (cluster, url) = (node.cluster_url(), node.url());
     let (sender, results) = crossbeam_channel::unbounded();
     let work = move |name: &str, term: Leadership| -> WorkResult {
         let write = |key: &str| Fence::by_lease(&term).exec(&mut connect(&url), &[key], pipe().set(key, 1));

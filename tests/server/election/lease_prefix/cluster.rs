@@ -16,7 +16,7 @@ fn every_node_is_read_wherever_the_key_is_split() {
     for node in [&first, &second] {
         set_user(node, "app", &["resetchannels", "~app:*", "&app:*", "~{a}:app:*", "&{a}:app:*", "+@all"]);
     }
-    let url = format!("redis-cluster://app:app@{}", first.address());
+    let url = format!("redis-cluster://app:app@{}?ephemeral=true", first.address());
 
     for (prefix, rest) in [("", "app:"), ("ap", "p:")] {
         let store = open(&url, prefix);

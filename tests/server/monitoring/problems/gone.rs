@@ -82,7 +82,7 @@ fn a_sharded_group_is_critical_after_its_death_but_not_after_a_clean_stop() {
     assert!(shop.problems("--stuck-after 1ms").is_empty());
 
     let proxy = Proxy::to(&shop.server);
-    let _cut_off = join(format!("redis://{}", proxy.address()), Duration::from_secs(2));
+    let _cut_off = join(format!("redis://{}?ephemeral=true", proxy.address()), Duration::from_secs(2));
     drop(proxy);
     shop.reports("unheld_shards", &["critical", "crashed, hung or was cut off", "forget --group feeds"]);
     shop.keeps_reporting("unheld_shards");

@@ -133,8 +133,10 @@ fn a_cluster_node_that_is_down_hides_no_group_of_the_others() {
     let options = ["--cluster-enabled", "yes", "--cluster-require-full-coverage", "no"];
     let mut nodes = [(); 3].map(|()| Server::with(&options));
     cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
-    let url =
-        format!("redis+cluster://{}", nodes.each_ref().map(|node| node.address().to_string()).join(","));
+    let url = format!(
+        "redis+cluster://{}?ephemeral=true",
+        nodes.each_ref().map(|node| node.address().to_string()).join(",")
+    );
     let join = |number| Elector::builder(&url, format!("g{number}")).ttl(4 * CAP).start().expect("it starts");
     let electors = Vec::from_iter((0..12).map(join));
     eventually(CAP, || electors.iter().all(Elector::is_leader).then_some(()).ok_or("some follow"));

@@ -52,7 +52,7 @@ fn a_user_who_may_only_use_one_queue_gets_no_complaints_about_others() {
     );
     crate::connections::logins::set_user(&shop.server, "one", &rules);
     for command in ["stats --prefix p --queue q", "list --prefix p --queue q", "list"] {
-        let url = format!("redis://one:one@{}", shop.server.address());
+        let url = format!("redis://one:one@{}?ephemeral=true", shop.server.address());
         let (status, out, err) =
             shop.shell(&format!("taskrunner queue {command} --group shop --redis {url}"));
         assert!(

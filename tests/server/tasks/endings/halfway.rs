@@ -52,7 +52,7 @@ fn no_task_is_stranded_when_a_script_fails_halfway() {
 #[test]
 fn a_batch_with_limits_finishes_when_a_script_fails_halfway() {
     let Outcome { tried, faults } = try_calls(30, |_, address| {
-        limited_batches::run(&format!("redis://{address}")).expect("the batches finish");
+        limited_batches::run(&format!("redis://{address}?ephemeral=true")).expect("the batches finish");
     });
     assert!(faults.is_empty(), "{faults:#?}");
     assert!(tried.contains("settle/end_runs.lua"), "{tried:?}");
@@ -148,8 +148,8 @@ fn hold_back_fetched_tasks(server: &Server, proxy: SocketAddr) {
     let ids = ["task-held-1", "task-held-2"]
         .map(|payload| job().dispatch(&client, payload).expect("it is dispatched"));
 
-    let connection =
-        redis::Client::open(format!("redis://{proxy}")).and_then(|it| it.get_connection_with_timeout(CAP));
+    let connection = redis::Client::open(format!("redis://{proxy}?ephemeral=true"))
+        .and_then(|it| it.get_connection_with_timeout(CAP));
     let mut connection = connection.expect("it connects");
     connection.set_read_timeout(Some(BULK_CAP)).expect("a valid timeout");
     let mut fetch = redis::cmd("EVAL");

@@ -106,8 +106,8 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
     }
     cases.retain(|case| !case.features.is_empty());
     run_all(&server, "redis", address.port(), cases);
-    replace_without_workers(&format!("redis://{address}")).expect("the server answers");
-    retire_after_a_death(&server, &format!("redis://{address}")).expect("the server answers");
+    replace_without_workers(&format!("redis://{address}?ephemeral=true")).expect("the server answers");
+    retire_after_a_death(&server, &format!("redis://{address}?ephemeral=true")).expect("the server answers");
 
     let (tried, faults) = {
         let trials = &mut *trials.lock().expect("no panic with it");

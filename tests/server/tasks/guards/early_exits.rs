@@ -45,8 +45,10 @@ fn a_strict_instance_leaves_a_free_lease_to_a_better_standby() {
             "call('HSET', 'term', 'lineage', call('INFO', 'replication'):match('master_replid:(%w+)'))",
         );
 
-        let caller = format!("'me', 600000, 0, 1, '{DEFAULT_RANK}', 1000, '', 'g', 'election', 600000, 0");
-        let reply = redis.call_on_lease("acquire_strict.lua", &caller);
+        let caller = format!(
+            "'me', 600000, 0, 1, '{DEFAULT_RANK}', 1000, '', 'g', 'election', 600000, 600000, 0, 'ephemeral'"
+        );
+        let reply = redis.call_on_lease("acquire.lua", &caller);
         assert!(reply.starts_with(if is_won { "[won " } else { "[held " }), "{reply}");
     }
 }

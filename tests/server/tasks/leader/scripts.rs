@@ -26,7 +26,7 @@ fn on_a_server_scripts_use_only_declared_keys_and_commands_have_fewer_than_3000_
 fn on_a_cluster_scripts_use_only_declared_keys_and_commands_have_fewer_than_3000_arguments() {
     let server = Server::with(&["--cluster-enabled", "yes"]);
     join(&[(&server, server.port())]);
-    check_commands(&server, &format!("redis-cluster://{}", server.address()));
+    check_commands(&server, &server.cluster_url());
 }
 
 /// This covers the scripts and branches that the workload does not reach.

@@ -51,7 +51,7 @@ impl Group {
     fn on_cluster() -> Self {
         let server = Server::with(&["--cluster-enabled", "yes"]);
         join(&[(&server, server.port())]);
-        let url = format!("redis-cluster://{}", server.address());
+        let url = server.cluster_url();
         Self { url, server, schedules: "{tests:queue}:schedules:shop", runs: unbounded() }
     }
 

@@ -154,7 +154,7 @@ fn it_runs_until_it_is_removed_with_the_released_permissions_and_leaves_no_key()
 #[ignore = "slow"]
 fn it_works_on_a_cluster() -> TaskResult {
     let nodes: [Server; 3] = nodes();
-    check_life(&format!("redis-cluster://{}", nodes[0].address()))
+    check_life(&nodes[0].cluster_url())
 }
 
 #[test]
@@ -162,7 +162,7 @@ fn it_works_on_a_cluster() -> TaskResult {
 fn it_works_with_the_numbers_of_lua_54() -> TaskResult {
     let server = Server::start();
     let proxy = lua_54::strict_proxy(&server);
-    check_life(&format!("redis://{}", proxy.address))?;
+    check_life(&format!("redis://{}?ephemeral=true", proxy.address))?;
     assert_eq!(lua_54::differences(&server), [""; 0]);
     Ok(())
 }
@@ -373,7 +373,7 @@ fn a_group_without_any_sends_no_command_for_them() -> TaskResult {
     let proxy = command_proxy::with_script_texts(&server, move |command| {
         noted.fetch_or(command.iter().any(|word| word.starts_with(b"shop:queue:stored-")), Ordering::SeqCst);
     });
-    let builder = TaskRunner::builder(format!("redis://{}", proxy.address), "shop");
+    let builder = TaskRunner::builder(format!("redis://{}?ephemeral=true", proxy.address), "shop");
     let (runner, runs) = Runs::start(builder.periodic("note", "declared", often("ada")), note());
     let client = runner.client();
     runs.until("declared");

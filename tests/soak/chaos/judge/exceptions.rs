@@ -29,11 +29,8 @@ macro_rules! exceptions {
 }
 
 exceptions! {
-    ERASED_LEASE = "guarantees.md": "Redis has lost the whole record, and the first instance to try has never seen a term";
     LONG_CLEAN_UP = "guarantees.md": "Work overlaps only if it outlives its grace period or its lease.";
     SLOW_CALLBACK = "guarantees.md": "By default, callbacks get the safety margin.";
-    TWO_PRIMARIES = "guarantees.md": "Each can have a leader until the instances have left the wrong one.";
-    OLD_PRIMARY = "failover.md": "There can be two leaders until that partition heals.";
     NO_PRIMARY = "failover.md": "Nobody is elected, and dispatching fails, until Sentinel or the cluster has promoted a replica.";
     ERASED_TASK = "lifecycle.md": "Tasks that Redis loses in a restart, failover or eviction are gone.";
     SILENT_INSTANCE = "lifecycle.md": "its process is paused, or cut off from Redis, for longer than the [reclaim delay](#crashes)";

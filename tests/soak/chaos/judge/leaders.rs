@@ -7,9 +7,9 @@ use harness::stalls::us;
 use super::Verdict;
 use super::exceptions::{self, Exception};
 use super::losses::Losses;
+use crate::chaos::MS;
 use crate::chaos::instance::{JOBS, Job};
 use crate::chaos::record::{Event, Line, Span};
-use crate::chaos::{MS, SECOND};
 
 /// The terms of all rounds, by job and in the order in which they began.
 #[derive(Default)]
@@ -119,19 +119,18 @@ pub(super) fn judge(all: &Terms, losses: &Losses, verdict: &mut Verdict) {
                 if term.token == earlier.token {
                     verdict.broken(None, what("repeated token"));
                 } else if both.from < earlier.span().to {
-                    verdict.broken(two_leases(job, [earlier, term], both, losses), what("two leaders"));
+                    verdict.broken(two_leases(job, both, losses), what("two leaders"));
                 } else if term.token < earlier.token {
                     // If two leases overlap, the older term's job can start later, but only within its ttl.
                     let both = Span { from: earlier.valid.from, to: term.valid.from };
-                    let exception = two_leases(job, [earlier, term], both, losses)
-                        .filter(|_| both.length() < us(job.ttl));
+                    let exception = two_leases(job, both, losses).filter(|_| both.length() < us(job.ttl));
                     verdict.broken(exception, what("smaller token"));
                 } else if let Some(end) = earlier.cleaned_up.filter(|end| both.from < *end) {
                     let both = Span { to: end.min(earlier.protected_until(job)), ..both };
                     let exception = match both.length() {
                         0 if job.has_defaults() => Some(exceptions::SLOW_CALLBACK),
                         0 => Some(exceptions::LONG_CLEAN_UP),
-                        _ => two_leases(job, [earlier, term], both, losses),
+                        _ => two_leases(job, both, losses),
                     };
                     verdict.broken(exception, what("two jobs"));
                 }
@@ -141,29 +140,8 @@ pub(super) fn judge(all: &Terms, losses: &Losses, verdict: &mut Verdict) {
 }
 
 /// Why two instances may have held the lease throughout this span.
-fn two_leases(job: &Job, terms: [&Term; 2], both: Span, losses: &Losses) -> Option<Exception> {
-    if job.is_strict {
-        return None;
-    }
-    let ttl = us(job.ttl);
-    let covers = |cause: Span| cause.from <= both.from && both.to <= cause.to + ttl;
-    if losses.interrupted_moves(job.group).any(covers) {
-        return Some(exceptions::INTERRUPTED_MOVE);
-    }
-    if both.length() <= ttl && losses.erasures(job.group).any(covers) {
-        return Some(exceptions::ERASED_LEASE);
-    }
-    losses.failovers(job.group).find(|it| covers(Span { from: it.promoted, ..it.writes }))?;
-    // Once a partition has healed, the news needs a Sentinel's next hello and an instance's next poll.
-    let is_recent =
-        |partition: Span| partition.from < both.to && both.to <= partition.to + ttl + us(3 * SECOND);
-    if both.length() <= ttl {
-        Some(exceptions::TWO_PRIMARIES)
-    } else {
-        terms
-            .iter()
-            .flat_map(|term| losses.partitions(&term.by))
-            .any(is_recent)
-            .then_some(exceptions::OLD_PRIMARY)
-    }
+fn two_leases(job: &Job, both: Span, losses: &Losses) -> Option<Exception> {
+    let covers = |cause: Span| cause.from <= both.from && both.to <= cause.to + us(job.ttl);
+    (!job.is_strict && losses.interrupted_moves(job.group).any(covers))
+        .then_some(exceptions::INTERRUPTED_MOVE)
 }

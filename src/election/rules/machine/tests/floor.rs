@@ -1,7 +1,7 @@
 //! A token from a fence or a standby ends a term with a smaller one, and no other.
 
 use super::*;
-use crate::election::model::{HIGHEST_FLOOR, StrictHolder, Strictness};
+use crate::election::model::{HIGHEST_FLOOR, Strictness};
 
 const RECORDED: Result<Answer, CallError> = Ok(Answer::Recorded);
 
@@ -120,8 +120,9 @@ fn a_win_that_came_too_late_deposes_nobody() {
 fn a_win_that_needs_replicas_counts_once_it_has_been_renewed() {
     let strict = |token, remaining: u32| {
         let ttl = 2000 * MS;
-        let strict = Some(StrictHolder { settings: Strictness { replicas: 2, longest: ttl }, ttl });
+        let strict = Some(Strictness { replicas: 2, longest: ttl });
         Ok(Answer::Held(HeldLease {
+            ttl: Some(ttl),
             holder: "a".into(),
             token: Some(token),
             remaining: Some(remaining * MS),

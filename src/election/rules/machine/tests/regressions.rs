@@ -209,6 +209,7 @@ fn whatever_operation_fails_and_however_the_election_goes_on_to_lead_and_to_rene
                     wait: timing.wait,
                     rank: Rank::DEFAULT,
                     after_outage: false,
+                    seen_ttl: Duration::ZERO,
                 },
                 Action::Renew { token: 1 },
                 Action::Release { token: 1 },

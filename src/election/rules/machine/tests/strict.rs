@@ -1,14 +1,19 @@
 //! What strict changes for the machine: holds, and a lease that is gone before its time.
 
 use super::*;
-use crate::election::model::{StrictHolder, Strictness};
+use crate::election::model::Strictness;
 
 const LONGEST: Duration = Duration::from_millis(3000);
 const STRICT: Timing = Timing { strict: Some(Strictness { replicas: 2, longest: LONGEST }), ..TIMING };
 
 fn held_by(holder: &str, token: Option<u64>, strict: Option<Strictness>) -> Result<Answer, CallError> {
-    let strict: Option<StrictHolder> = strict.map(|settings| StrictHolder { settings, ttl: 400 * MS });
-    Ok(Answer::Held(HeldLease { holder: holder.into(), token, remaining: Some(400 * MS), strict }))
+    Ok(Answer::Held(HeldLease {
+        holder: holder.into(),
+        token,
+        remaining: Some(400 * MS),
+        ttl: Some(400 * MS),
+        strict,
+    }))
 }
 
 #[test]
@@ -23,49 +28,9 @@ fn a_parked_lease_is_waited_out_and_has_no_leader() {
 }
 
 #[test]
-fn a_lease_that_vanishes_early_is_released() {
+fn a_lease_that_vanishes_early_is_restored() {
     let mut scene = leading(STRICT);
-    scene.wakes(500, &["renew 7 by 950"]);
-    scene.answer(510, Ok(Answer::Vacant), &["demoted 7 lost", "leader none", "release 7 by 1010"]);
-    scene.answer(520, Ok(Answer::Vacant), &["done", "acquire attempt 2 floor 7 by 1020"]);
-}
-
-#[test]
-fn a_vanished_lease_is_released_only_once_whatever_the_answer() {
-    for result in [unknown(), refused(), misconfigured(), held("other", 8, 400)] {
-        let mut scene = leading(STRICT);
-        scene.wakes(500, &["renew 7 by 950"]);
-        scene.answer(510, Ok(Answer::Vacant), &["demoted 7 lost", "leader none", "release 7 by 1010"]);
-        let op = scene.machine.requests.last_op;
-        let mut out = Vec::new();
-        let moment = Moment { at: Instant::from_millis(520), dice: 0.0 };
-        scene.machine.handle(moment, scene.job, Input::Answer { op, result: result.clone() }, &mut out);
-        assert!(
-            out.iter().any(|output| matches!(output, Effect::ReleaseFinished { unreleased: None })),
-            "{out:?}"
-        );
-        let sent = |output: &Effect| matches!(output, Effect::Send { action: Action::Release { .. }, .. });
-        assert!(!out.iter().any(sent), "{result:?}: {out:?}");
-    }
-}
-
-#[test]
-fn leader_work_returns_before_a_vanished_lease_is_released() {
-    let mut scene = leading_with_work(STRICT);
-    scene.wakes(500, &["renew 7 by 950"]);
-    scene.answer(510, Ok(Answer::Vacant), &["demoted 7 lost", "leader none"]);
-    scene.at(600, Input::WorkReturned { token: 7, has_failed: true }, &["release 7 by 1100"]);
-    scene.answer(605, Ok(Answer::Vacant), &["done", "acquire attempt 2 floor 7 by 1105"]);
-}
-
-#[test]
-fn a_stop_releases_a_vanished_lease() {
-    let mut scene = leading_with_work(STRICT);
-    scene.wakes(500, &["renew 7 by 950"]);
-    scene.answer(510, Ok(Answer::Vacant), &["demoted 7 lost", "leader none"]);
-    scene.at(520, Input::Stop, &[]);
-    scene.at(600, Input::WorkReturned { token: 7, has_failed: true }, &["release 7 by 1100"]);
-    scene.answer(605, Ok(Answer::Vacant), &["done", "stopped"]);
+    scene.wakes(500, &["renew 7 by 950"]).answer(510, Ok(Answer::Vacant), &["restore 7 by 950"]);
 }
 
 #[test]

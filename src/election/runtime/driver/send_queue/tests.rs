@@ -83,7 +83,7 @@ fn a_pause_ends_when_the_store_is_back_a_user_asks_or_a_batch_is_full() {
 
 #[test]
 fn renewals_go_first_if_one_batch_cannot_hold_all_operations() {
-    let renewal = LeaseScript::Renew { token: 1, data_set: None };
+    let renewal = LeaseScript::Renew { token: 1 };
     let mut queue = SendQueue::default();
     queue.waiting.extend((0..LARGEST_BATCH).map(|_| queued(1, RELEASE, 100)));
     queue.waiting.push(queued(2, renewal.clone(), 100));

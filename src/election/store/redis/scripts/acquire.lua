@@ -2,7 +2,7 @@
 -- KEYS: lease, term.
 -- ARGV: the fields of a caller, which includes/follow.lua describes.
 -- Returns 'won', the token and the time (µs); what `stand_by` returns; 'lost' and the ms for which the lease is parked; or
--- 'ghost' for an outdated attempt.
+-- 'ghost' for an outdated attempt. What `describe_data_set` returns follows 'won' and 'lost'.
 --#include "includes/check_write.lua"
 --#include "includes/follow.lua"
 --#include "includes/loss.lua"
@@ -15,10 +15,10 @@ local refused = check_write(term_key)
 if refused then return refused end
 
 -- A follower looks too, so that the wait after a loss passes while a surviving lease is still held.
-local last_loss = note_loss(term_key, caller)
+note_loss(term_key, caller)
 local holder = redis.call('GET', lease)
 -- `acquire` starts with the same check. Here it saves a follower the cost of the definitions below.
 if holder and holder ~= caller.id then return stand_by(lease, term_key, caller, holder) end
 
 --#include "includes/attempt.lua"
-return acquire(lease, term_key, caller, holder, last_loss)
+return acquire(lease, term_key, caller, holder)

@@ -16,11 +16,11 @@ local function try(command, ...)
   return result
 end
 
--- It expires at once, in case DEL is refused.
-try('SET', lease, '', 'PX', 1)
+-- It expires soon, in case DEL is refused.
+try('SET', lease, '', 'PX', 1000)
 try('GET', lease)
 try('PTTL', lease)
-try('PEXPIRE', lease, 1)
+try('PEXPIRE', lease, 1000)
 try('DEL', lease)
 try('TIME')
 try('HSET', term_key, 'field', '')

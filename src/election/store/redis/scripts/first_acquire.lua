@@ -16,9 +16,9 @@ local function attempt()
   local refused = check_write(term_key)
   if refused then return refused end
 
-  local lost_at = note_loss(term_key, caller)
+  note_loss(term_key, caller)
   local holder = redis.call('GET', lease)
-  return acquire(lease, term_key, caller, holder, lost_at)
+  return acquire(lease, term_key, caller, holder)
 end
 
 return with_eviction_policy(attempt())

@@ -1,6 +1,6 @@
 -- Makes the group's next token larger than the floor, and asks a leader with a smaller token to resign.
 -- KEYS: lease, term.
--- ARGV: the floor.
+-- ARGV: the floor, and the word 'ephemeral' if a missing record is a new group.
 -- Returns 'recorded'.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
@@ -9,7 +9,7 @@
 --#include "includes/skip_tokens.lua"
 
 local lease, term_key = unpack(KEYS)
-local floor = unpack(ARGV)
+local floor, is_ephemeral = unpack(ARGV)
 
 local refused = check_write(term_key)
 if refused then return refused end
@@ -20,7 +20,7 @@ local token, last_holder, recorded = unpack(redis.call('HMGET', term_key, 'token
 if (tonumber(token) or 0) >= tonumber(floor) then return {'recorded'} end
 if (tonumber(recorded) or 0) > tonumber(floor) then floor = recorded end
 -- The floor's term may still lead, and `note_loss` could no longer tell that the record lacks it.
-if not token then
+if not token and not is_ephemeral then
   redis.call('HSET', term_key, 'lost_at', digits(server_millis()))
   record_server(term_key)
 end

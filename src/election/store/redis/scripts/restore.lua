@@ -1,20 +1,21 @@
 -- Puts back a lease that the server has lost, and its record, so that its leader keeps the term. includes/loss.lua has the rules.
 -- KEYS: lease, term.
 -- ARGV: the fields of a caller, which includes/follow.lua describes. Its floor is the token of its term.
--- Returns 'renewed' and 0; 'vacant'; or what includes/held.lua returns.
+-- Returns 'renewed', 0 and what `describe_data_set` returns; 'vacant'; or what includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/follow.lua"
 --#include "includes/held.lua"
 --#include "includes/loss.lua"
 --#include "includes/new_term.lua"
+--#include "includes/quorum.lua"
 
 local lease, term_key = unpack(KEYS)
 local caller = new_caller(unpack(ARGV))
 local token = digits(caller.floor)
 
 -- Whether the lease is parked, and the record has neither a later term nor the end of this one.
-local function may_restore(last, lost_at, now)
+local function may_restore(last, now)
   if math.max(tonumber(last.token) or 0, tonumber(last.floor) or 0) > caller.floor then return false end
 
   if caller.is_ephemeral and not last.token then return true end
@@ -23,7 +24,7 @@ local function may_restore(last, lost_at, now)
   if is_recorded and (last.holder ~= caller.id or last['until'] == '0') then return false end
 
   local has_vanished = is_recorded and (tonumber(last['until']) or 0) > now
-  return has_vanished or (lost_at and lost_at + caller.ttl > now)
+  return has_vanished or (tonumber(last.lost_at) or 0) + caller.ttl > now
 end
 
 -- This only tests that the server accepts writes, which a replica does not.
@@ -33,20 +34,27 @@ if refused then return refused end
 local holder = redis.call('GET', lease)
 if holder and holder ~= caller.id then return held(lease, term_key, holder) end
 
-local lost_at = note_loss(term_key, caller)
+note_loss(term_key, caller)
 local last = read_last_term(term_key)
 local now_us = server_micros()
 local now = math.floor(now_us / 1000)
-if not may_restore(last, lost_at, now) then
+if not may_restore(last, now) then
   if holder then return held(lease, term_key, holder) end
   return {'vacant'}
 end
 
-if last.token ~= token then
+local data_set
+if caller.replicas then data_set, refused = check_replicas(term_key, caller.replicas, caller.longest) end
+if refused then return refused end
+
+if last.token == token then
+  -- An instance of the other mode may have recorded its settings meanwhile.
+  write_strictness(term_key, caller, last)
+else
   -- A token is usually the time at which its term began.
   local since = digits(math.min(caller.floor, now_us))
   write_term(term_key, caller, {token = token, since = since, now_ms = now, last = last})
 end
 redis.call('SET', lease, caller.id, 'PX', caller.ttl)
 record_lease(term_key, caller, now)
-return {'renewed', 0}
+return {'renewed', 0, describe_data_set(data_set)}

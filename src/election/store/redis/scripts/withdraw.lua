@@ -1,4 +1,4 @@
--- Takes back a strict win that too few replicas have acknowledged. Nobody has led with it, so it leaves the history.
+-- Takes back a win on a server that may not be the primary. Nobody has led with it, so it leaves the history.
 -- KEYS: lease, term.
 -- ARGV: id, token.
 --#include "includes/check_write.lua"

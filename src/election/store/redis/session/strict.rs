@@ -10,7 +10,7 @@ use super::{RedisSession, Replies};
 use crate::base::{Instant, log, millis};
 use crate::election::model::{Answer, DataSetId, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
 use crate::election::store::redis::codec::command;
-use crate::election::store::strict::{Evaluation, ReplicaWait, StrictState, after_follow_up};
+use crate::election::store::strict::{Evaluation, ReplicaWait, after_follow_up, evaluate};
 use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome, Reply, Request};
 
 /// How many replicas have acknowledged a batch, or why that is unknown.
@@ -19,7 +19,6 @@ type Acknowledgements = Result<u32, CallError>;
 /// What a session remembers for strict mode between calls.
 #[derive(Debug, Default)]
 pub(super) struct StrictMode {
-    state: StrictState,
     /// The data set in which this session last parked a lease, and when.
     last_parked: Option<(DataSetId, Instant)>,
 }
@@ -32,14 +31,10 @@ impl RedisSession {
         batch: &[LeaseOperation],
         deadline: &Deadline,
     ) -> (Vec<Result<Answer, CallError>>, CallRoute) {
-        let now = Instant::now();
-        // `prepare` may let a renewal record the current data set, so that the next leader need not park the lease.
-        let prepared: Vec<_> =
-            batch.iter().map(|operation| self.strict.state.prepare(operation, now)).collect();
         // The wait that the configured replicas require. `None` if no operation needs a replica, and no `WAIT` is sent.
         let configured = ReplicaWait::for_batch(batch);
         let (replies, wait_reply, mut route) =
-            self.exchange(&prepared, configured.map(wait_command).as_ref(), deadline);
+            self.exchange(batch, configured.map(wait_command).as_ref(), deadline);
         let mut acknowledged = wait_reply.map_or(Ok(0), replica_count);
 
         let mut has_quorum = true;
@@ -63,11 +58,11 @@ impl RedisSession {
         (evaluations.into_iter().map(|evaluation| evaluation.result).collect(), route)
     }
 
-    /// Sends a second `WAIT` for a batch, which must not be empty.
+    /// Sends a `WAIT` for a batch that was executed, which must not be empty.
     ///
     /// `WAIT` covers only the writes of its own connection. So this returns `None` unless one connection has carried
     /// the whole batch and is still open.
-    fn wait_again(
+    pub(super) fn wait_again(
         &mut self,
         batch: &[LeaseOperation],
         wait: ReplicaWait,
@@ -97,11 +92,10 @@ impl RedisSession {
             acknowledged_for_wins = Err(error);
         }
 
-        let now = Instant::now();
         let mut evaluations = Vec::new();
         for (operation, reply) in batch.iter().zip(replies) {
             let count = if reply.as_ref().is_ok_and(is_win) { &acknowledged_for_wins } else { acknowledged };
-            evaluations.push(self.strict.state.evaluate(operation, reply, count, now));
+            evaluations.push(evaluate(operation, reply, count));
         }
         evaluations
     }
@@ -139,9 +133,9 @@ impl RedisSession {
         check_no_full_sync(data_set, stats)
     }
 
-    /// Sends the follow-ups, which withdraw a win without a quorum, record a parked lease's data set, or stop counting
+    /// Sends the follow-ups, which withdraw an unproven win, confirm a new data set, or stop counting
     /// a removed replica. Their replies update the results: after a withdrawal, say, the outcome is no longer unknown.
-    fn send_follow_ups(
+    pub(super) fn send_follow_ups(
         &mut self,
         evaluations: &mut [Evaluation],
         route: &mut CallRoute,
@@ -188,7 +182,7 @@ impl StrictMode {
     /// Warns if this session parks leases in two different data sets within ten ttls, because nobody leads while the
     /// data set keeps changing. Remembers each parking for the next call.
     fn warn_if_parked_again(&mut self, follow_up: &LeaseOperation) {
-        let LeaseScript::FollowUp(FollowUpScript::ConfirmParked { data_set }) = &follow_up.script else {
+        let LeaseScript::FollowUp(FollowUpScript::ConfirmDataSet { data_set }) = &follow_up.script else {
             return;
         };
         let Some(strict) = follow_up.strict else { return };

@@ -119,8 +119,14 @@ mod tests {
         let (_silent, url) = listen();
         let store = RedisStore::open(&url).expect("a good URL");
         let connection = store.endpoint.connection(&USAGE).expect("descriptors");
-        let action =
-            Action::Acquire { attempt: 1, floor: 0, wait: CAP, rank: Rank::DEFAULT, after_outage: false };
+        let action = Action::Acquire {
+            attempt: 1,
+            floor: 0,
+            wait: CAP,
+            rank: Rank::DEFAULT,
+            after_outage: false,
+            seen_ttl: Duration::ZERO,
+        };
         let acquire = LeaseOperation::new(&Group::new("shop").expect("a good name"), action.into());
 
         let mut volunteer = Volunteer::default();

@@ -11,8 +11,14 @@ use rustix::net::sockopt::set_socket_recv_buffer_size;
 use super::*;
 use crate::redis::tests::{WON, listen};
 
-const ATTEMPT: Action =
-    Action::Acquire { attempt: 1, floor: 0, wait: LONG, rank: Rank::DEFAULT, after_outage: false };
+const ATTEMPT: Action = Action::Acquire {
+    attempt: 1,
+    floor: 0,
+    wait: LONG,
+    rank: Rank::DEFAULT,
+    after_outage: false,
+    seen_ttl: Duration::ZERO,
+};
 const RELEASE: Action = Action::Release { token: 42 };
 
 /// A session whose first attempt was answered, and the server's end of its connection.

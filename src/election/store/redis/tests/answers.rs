@@ -114,6 +114,7 @@ fn action() -> impl Strategy<Value = Action> {
                 wait: Duration::ZERO,
                 rank: Rank::DEFAULT,
                 after_outage: false,
+                seen_ttl: Duration::ZERO,
             },
             Action::Renew { token: 42 },
             Action::Release { token: 42 },
@@ -137,7 +138,11 @@ fn is_exact(action: Action, reply: &Value, answer: &Answer, ttl: Duration) -> bo
         (Action::Acquire { .. }, [word, won, time], Answer::Won { token: parsed, .. }) => {
             *word == bulk("won") && token(won) == Some(*parsed) && *parsed > FLOOR && token(time).is_some()
         }
-        (Action::Renew { .. }, [word, Value::Int(left)], Answer::Renewed { left: parsed, resign: false }) => {
+        (
+            Action::Renew { .. },
+            [word, Value::Int(left)],
+            Answer::Renewed { left: parsed, resign: false, proved_at: None },
+        ) => {
             let expected = if *left == -1 { ttl.as_millis() } else { left.unsigned_abs().into() };
             *word == bulk("renewed") && *left >= -1 && parsed.as_millis() == expected
         }

@@ -22,8 +22,9 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
         wait: Duration::ZERO,
         rank: Rank::DEFAULT,
         after_outage: false,
+        seen_ttl: Duration::ZERO,
     });
-    let bytes = command(&acquire).get_packed_command();
+    let bytes = command(&acquire).arg("ephemeral").get_packed_command();
     let send = |bytes: &[u8]| {
         let mut stream = TcpStream::connect(server.address()).expect("the server listens");
         stream.set_read_timeout(Some(CAP)).expect("a timeout");

@@ -11,8 +11,14 @@ struct Pair {
     server: Server,
 }
 
-const ACQUIRE: Action =
-    Action::Acquire { attempt: 1, floor: 0, wait: CAP, rank: Rank::DEFAULT, after_outage: false };
+const ACQUIRE: Action = Action::Acquire {
+    attempt: 1,
+    floor: 0,
+    wait: CAP,
+    rank: Rank::DEFAULT,
+    after_outage: false,
+    seen_ttl: Duration::ZERO,
+};
 
 fn send(session: &mut dyn Session, operation: LeaseOperation) -> Answer {
     let deadline = Deadline::new(Instant::now() + CAP, &session.waker());

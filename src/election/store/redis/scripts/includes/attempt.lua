@@ -5,6 +5,8 @@
 --#include "held.lua"
 --#include "loss.lua"
 --#include "new_term.lua"
+--#include "parked.lua"
+--#include "quorum.lua"
 --#include "reserve.lua"
 --#include "standbys.lua"
 
@@ -19,10 +21,39 @@ local function drop_own_lease(lease, ttl)
   redis.call('PEXPIRE', lease, ttl)
 end
 
+-- Records the data set of a strict win: the replication id in `lineage`, and the rest in `syncs`.
+local function record_strict_win(term_key, caller, token, data_set_id)
+  local id, syncs = data_set_id:match('(%w+)(.*)')
+  redis.call('HSET', term_key, 'lineage', id, 'syncs', syncs)
+  redis.call('HDEL', term_key, 'acknowledged')
+  -- Readers ignore the win until enough replicas have acknowledged it, and this field is deleted.
+  if caller.replicas > 0 then redis.call('HSET', term_key, 'unconfirmed', token) end
+end
+
+-- Returns the script's reply if the lease is parked, and otherwise nothing. `data_set` comes from `check_replicas`.
+local function wait_if_parked(term_key, caller, term, data_set)
+  local last, now = term.last, term.now_ms
+  -- Only the holder itself knows that it no longer leads.
+  local ends_at = last.holder ~= caller.id and tonumber(last['until']) or 0
+  local parked_for, longest_ttl = time_parked(last, ends_at, caller.known_ttl, now)
+  -- No lease lasts longer, so the clock was set back.
+  if ends_at > now + longest_ttl then redis.call('HSET', term_key, 'until', digits(now + longest_ttl)) end
+
+  -- The wait in a new data set begins only once a quorum has acknowledged this write.
+  if data_set and data_set.is_new then
+    parked_for = longest_ttl
+    redis.call('HSET', term_key, 'replicas', caller.replicas, 'longest', digits(longest_ttl))
+  end
+  if parked_for <= 0 then return end
+
+  -- A failure to record the standby must not stop the election.
+  pcall(record_standby, term_key, caller, parked_for)
+  return {'lost', parked_for, describe_data_set(data_set)}
+end
+
 -- Tries to win the lease, and returns the script's reply. `holder` is the lease's value, or false if it is free.
 -- It must come from a GET in the same script, since the check below is all that guards the DEL and the SET.
--- `lost_at` comes from `note_loss`.
-local function acquire(lease, term_key, caller, holder, lost_at)
+local function acquire(lease, term_key, caller, holder)
   if holder and holder ~= caller.id then return stand_by(lease, term_key, caller, holder) end
 
   -- From here on, the lease is free or the caller's own. `shorten` caps an expiry that is longer than the ttl, as after the
@@ -33,12 +64,10 @@ local function acquire(lease, term_key, caller, holder, lost_at)
   local term, refusal = plan_term(term_key, caller)
   if refusal then return refusal end
 
-  local parked_for = time_parked(term_key, caller, term.last, lost_at, term.now_ms)
-  if parked_for > 0 then
-    -- A failure to record the standby must not stop the election.
-    pcall(record_standby, term_key, caller, parked_for)
-    return {'lost', math.floor(parked_for)}
-  end
+  local data_set
+  if caller.replicas then data_set, refusal = check_replicas(term_key, caller.replicas, caller.longest) end
+  refusal = refusal or wait_if_parked(term_key, caller, term, data_set)
+  if refusal then return refusal end
 
   -- If a standby with a better rank should get the free lease, the reply makes the caller try again soon.
   if not holder and give_way(lease, term_key, caller, term.last, term.now_ms) then return held_briefly() end
@@ -46,12 +75,13 @@ local function acquire(lease, term_key, caller, holder, lost_at)
   drop_own_lease(lease, caller.ttl)
   -- The term is written first, so that a missing permission never leaves a lease without a term.
   write_term(term_key, caller, term)
+  if data_set then record_strict_win(term_key, caller, term.token, data_set.id) end
   local has_won = redis.call('SET', lease, caller.id, 'NX', 'PX', caller.ttl)
   -- Only a server that does not run scripts atomically can refuse that.
   if not has_won then return redis.error_reply('ERR another client took the lease during the script') end
 
   -- This comes last, so that a user who may not set the lease cannot park it.
   record_lease(term_key, caller, term.now_ms)
-  if lost_at then redis.call('HDEL', term_key, 'lost_at') end
-  return {'won', term.token, term.since}
+  if term.last.lost_at then redis.call('HDEL', term_key, 'lost_at') end
+  return {'won', term.token, term.since, describe_data_set(data_set, true)}
 end

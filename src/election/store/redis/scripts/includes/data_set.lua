@@ -24,13 +24,9 @@ local function read_data_set(replicas)
   return id .. (syncs or ''), count
 end
 
--- Stores the id in two fields: the replication id in `lineage`, and the rest in `syncs`.
-local function record_data_set(term_key, data_set)
-  local id, syncs = string.match(data_set, '(%w+)(.*)')
-  redis.call('HSET', term_key, 'lineage', id, 'syncs', syncs)
-end
-
+-- Returns the last data set in which a quorum has acknowledged a write. confirm_data_set.lua records it, and the next win
+-- moves it to the term's own fields.
 local function recorded_data_set(term_key)
-  local id, syncs = unpack(redis.call('HMGET', term_key, 'lineage', 'syncs'))
-  return id and id .. (syncs or '')
+  local acknowledged, id, syncs = unpack(redis.call('HMGET', term_key, 'acknowledged', 'lineage', 'syncs'))
+  return acknowledged or id and id .. (syncs or '')
 end

@@ -6,17 +6,18 @@
 --   metadata             its metadata or false, sent after a '=' or as an empty string
 --   name, kind           the group's
 --   after_outage         whether its calls were failing a moment ago, sent as a '!' after the rank
--- In strict mode it also has the longest ttl (ms) and the number of replicas. Otherwise the word 'ephemeral' may follow, which
--- says that a missing record is a new group.
+--   known_ttl (ms)       the longest ttl that it has, has seen or has configured
+--   longest, replicas    the longest ttl (ms) and the number of replicas of strict mode, or else nil, sent as empty strings
+--   is_ephemeral         whether a missing record is a new group, sent as the word 'ephemeral' or not at all
 --
--- `holder` is the lease's value: the leader's id, or a placeholder while strict mode has *parked* it so that nobody leads.
+-- `holder` is the lease's value: the leader's id.
 -- The hash `term_key` records the latest leader, and the *standbys*: the instances that wait to lead.
 --#include "../../../../../lua/time.lua"
 --#include "held.lua"
 --#include "standbys.lua"
 
 -- Returns the caller that a script's arguments describe.
-local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, kind, longest, replicas)
+local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, kind, known_ttl, longest, replicas, ephemeral)
   local after_outage = rank:sub(-1) == '!'
   if after_outage then rank = rank:sub(1, -2) end
 
@@ -31,9 +32,10 @@ local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, k
     name = name,
     kind = kind,
     after_outage = after_outage,
-    is_ephemeral = longest == 'ephemeral',
+    known_ttl = tonumber(known_ttl),
     longest = tonumber(longest),
-    replicas = tonumber(replicas)
+    replicas = tonumber(replicas),
+    is_ephemeral = ephemeral == 'ephemeral'
   }
 end
 

@@ -1,10 +1,9 @@
--- Says who holds the lease. Names are short here, because a renewal sends `held` and must fit into one packet.
+-- Says who holds the lease.
 
--- Returns the value with which this instance *parks* the lease: in strict mode, it blocks the lease without leading, while an
--- earlier leader may still be active. No release of this crate takes such a value for a leader.
+-- Marks an id in the term key as one that has not led with the recorded token. A lease with such a value is *parked*.
 local function parked_by(id) return 'hold/' .. id end
 
--- Whether strict mode has parked the lease with this value, so that it has no leader.
+-- Whether this value has that mark, so that it names no leader.
 local function is_parked(id) return id:find('^hold/') end
 
 -- Returns the reply that somebody holds the lease, or that it is parked: 'held', the lease's value, its PTTL, and the token

@@ -7,6 +7,7 @@
 --   lost_at   the latest time at which the term key may itself have lost a term
 --#include "../../../../../lua/time.lua"
 --#include "new_server.lua"
+--#include "server_info.lua"
 
 -- Records when the caller's new lease ends, and on which server.
 local function record_lease(term_key, caller, now)
@@ -14,42 +15,40 @@ local function record_lease(term_key, caller, now)
   record_server(term_key)
 end
 
--- Checks whether the term key may have lost a term, and records each new sign of that. Returns `lost_at`, or nil.
-local function note_loss(term_key, caller)
-  local token, floor, server, recorded = unpack(redis.call('HMGET', term_key, 'token', 'floor', 'server', 'lost_at'))
-  local now = server_millis()
-  local noted = note_new_server(term_key, server, recorded, now)
-  local lost_at = noted
+-- Whether the server may have deleted a key without an expiry on its own, or with all the others. It does not say when.
+local function has_dropped_keys()
+  local calls = read_info('commandstats')
+  for _, command in ipairs({'flushall', 'flushdb', 'swapdb'}) do
+    if calls:find('\ncmdstat_' .. command .. ':calls=[1-9]') then return true end
+  end
+  return read_info('stats'):find('\nevicted_keys:[1-9]') and read_info('memory'):find('\nmaxmemory_policy:allkeys')
+end
 
-  local is_new_group = caller.is_ephemeral and not token
-  local has_seen_later_term = caller.floor > math.max(tonumber(token) or 0, tonumber(floor) or 0)
-  if has_seen_later_term and not is_new_group and caller.floor <= HIGHEST_FLOOR then
+-- Checks whether the term key may have lost a term, and records each new sign of that.
+local function note_loss(term_key, caller)
+  local token, floor, server, recorded, ttl =
+    unpack(redis.call('HMGET', term_key, 'token', 'floor', 'server', 'lost_at', 'ttl'))
+  local may_lack_term = token or not caller.is_ephemeral
+  -- A missing record may be that of a new group, or have been lost like one from another server.
+  local is_missing = may_lack_term and not (token or server or recorded)
+  local now = server_millis()
+  local noted = note_new_server(term_key, is_missing and 'none' or server, recorded, now)
+  local lost_at = is_missing and has_dropped_keys() and now or noted
+
+  local has_seen_later_term = may_lack_term and caller.floor <= HIGHEST_FLOOR
+    and caller.floor > math.max(tonumber(token) or 0, tonumber(floor) or 0)
+  if has_seen_later_term then
     redis.call('HSET', term_key, 'floor', digits(caller.floor))
     record_server(term_key)
     lost_at = now
   end
+  if not lost_at then return end
 
-  if not lost_at then return nil end
+  -- Instances with a shorter ttl have to wait as long as this one.
+  if (is_missing or has_seen_later_term) and caller.known_ttl > (tonumber(ttl) or 0) then
+    redis.call('HSET', term_key, 'ttl', digits(caller.known_ttl))
+  end
   -- It is in the future if the clock was set back.
   lost_at = math.min(lost_at, now)
   if lost_at ~= noted then redis.call('HSET', term_key, 'lost_at', digits(lost_at)) end
-  return lost_at
-end
-
--- Returns for how many more ms an earlier lease may be valid. Zero or less means that none is.
--- `last` has the term key's fields, and `lost_at` comes from `note_loss`.
-local function time_parked(term_key, caller, last, lost_at, now)
-  local longest_ttl = math.max(tonumber(caller.ttl), tonumber(last.ttl) or 0)
-  local ends_at = tonumber(last['until']) or 0
-  -- Only the holder itself knows that it no longer leads.
-  if last.holder == caller.id then ends_at = 0 end
-
-  -- No lease lasts longer, so the clock was set back.
-  if ends_at > now + longest_ttl then
-    ends_at = now + longest_ttl
-    redis.call('HSET', term_key, 'until', digits(ends_at))
-  end
-
-  if lost_at then ends_at = math.max(ends_at, lost_at + longest_ttl) end
-  return ends_at - now
 end

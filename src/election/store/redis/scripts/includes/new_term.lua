@@ -39,7 +39,7 @@ end
 -- Returns the fields that describe the latest term.
 local function read_last_term(term_key)
   return read_fields(term_key, {'token', 'holder', 'since', 'ttl', 'attempt', 'terms', 'runs', 'ranked', 'unstable', 'floor',
-    'lineage', 'until', 'replicas', 'longest'})
+    'until', 'lost_at', 'lineage', 'replicas', 'longest'})
 end
 
 -- Returns the term that the caller would begin, or nil and the script's reply if it cannot begin one. Writes nothing.
@@ -74,8 +74,18 @@ local function remove_standby(term_key, caller, now)
   return count - 1
 end
 
+-- Records the settings of a *strict* leader, which also needs a quorum of replicas. Any other leader deletes the fields of strict
+-- mode, so that the next strict instance waits for the longest ttl before it leads.
+local function write_strictness(term_key, caller, last)
+  if caller.replicas then
+    redis.call('HSET', term_key, 'replicas', caller.replicas, 'longest', digits(caller.longest))
+  elseif last.lineage or last.replicas or last.longest then
+    redis.call('HDEL', term_key, 'acknowledged', 'lineage', 'syncs', 'replicas', 'longest')
+  end
+end
+
 -- Records the caller as the leader: deletes its standby entry, adds its term to the history, and makes that term the latest.
-local function write_leader(term_key, caller, term)
+local function write_term(term_key, caller, term)
   -- A damaged record must not stop the election.
   local ok, standbys = pcall(remove_standby, term_key, caller, term.now_ms)
   if not ok then standbys = 0 end
@@ -83,23 +93,6 @@ local function write_leader(term_key, caller, term)
 
   redis.call('HSET', term_key, 'token', term.token, 'holder', caller.id, 'since', term.since,
     'ttl', caller.ttl, 'attempt', caller.attempt)
-end
-
--- Records the new leader's metadata, if it has any.
-local function write_metadata(term_key, caller)
+  write_strictness(term_key, caller, term.last)
   if caller.metadata then redis.call('HSET', term_key, 'metadata', caller.metadata, 'metadata_by', caller.id) end
-end
-
--- Writes the planned term of a caller that is not strict. A *strict* one also needs a quorum of replicas.
-local function write_term(term_key, caller, term)
-  write_leader(term_key, caller, term)
-
-  -- This deletes the fields that a strict leader has left, since they do not describe this term. The next strict instance then
-  -- takes the safe path, and waits for the longest ttl before it leads.
-  local last = term.last
-  if last.lineage or last.replicas or last.longest then
-    redis.call('HDEL', term_key, 'lineage', 'syncs', 'replicas', 'longest')
-  end
-
-  write_metadata(term_key, caller)
 end

@@ -9,7 +9,8 @@
 --   replicas          the configured number of replicas
 --   longest           the longest ttl in the group (ms)
 --   unconfirmed       the token of a win that still waits for replicas
---   lineage, syncs    the data set, as data_set.lua records it
+--   lineage, syncs    the data set of the latest win
+--   acknowledged      a later data set, in which a quorum has acknowledged a write
 -- loss.lua, terms.lua, streak.lua, slots.lua and successor.lua describe the fields that they own.
 
 -- Reads these fields, and returns their values by name. A missing field is false.
