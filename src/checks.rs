@@ -13,7 +13,7 @@ use crate::records::fields;
 use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, acl_pattern, shortened};
 
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
-const PARKS_AFTER_FAILOVER: &str = "a lease that a failover loses is parked, so there is no second leader";
+const PARKS_AFTER_FAILOVER: &str = "a lease that a failover loses is parked until it would have expired";
 const MEMORY_ADVICE: &str = "raise maxmemory or free some memory";
 const WITHOUT_INFO: &str =
     "eviction, persistence and replicas are unknown, and a restart or a failover can lose a lease unnoticed";
@@ -33,7 +33,7 @@ const EVICTION_ADVICE: &str = "set maxmemory-policy to noeviction, also in the c
 #[non_exhaustive]
 pub struct Finding {
     /// `rights`, `writes`, `lease`, `sharding`, `info`, `eviction`, `persistence`, `replicas`, `min_replicas`, `quorum`,
-    /// `memory`, `read_only`, `seeds` or `sentinels`. Later versions may have others.
+    /// `memory`, `primary`, `read_only`, `seeds` or `sentinels`. Later versions may have others.
     pub subject: &'static str,
     /// How it is on this server.
     pub text: String,
@@ -186,8 +186,8 @@ impl RedisStore {
         } else {
             read_only_warning(&mut probe, &group, &info, &deadline)
         };
-        let mut of_sentinels = proof_warnings(self, &mut probe, &group, &deadline);
-        of_sentinels.extend(self.endpoint().sentinel_warnings(&deadline));
+        findings.extend(proof_findings(self, &mut probe, &group, &deadline));
+        let of_sentinels = self.endpoint().sentinel_warnings(&deadline);
         findings.extend(of_sentinels.iter().map(|text| Finding::good("sentinels", text)));
         findings.extend(last_warning);
         Ok(findings)
@@ -314,20 +314,30 @@ fn lease_problem(
 }
 
 /// What keeps an instance from proving that its server is the primary, if it uses Sentinels.
-fn proof_warnings(store: &RedisStore, probe: &mut Probe, group: &Group, deadline: &Deadline) -> Vec<String> {
+fn proof_findings(store: &RedisStore, probe: &mut Probe, group: &Group, deadline: &Deadline) -> Vec<Finding> {
     let Some(has_majority) = store.endpoint().has_sentinel_majority() else { return Vec::new() };
-    let mut warnings = Vec::new();
+    let mut findings = Vec::new();
     if !has_majority {
-        let text = "the URL has fewer than three Sentinels, so a partition that leaves one with an old primary can give two \
-            leaders; list each Sentinel";
-        warnings.push(text.to_owned());
+        let text = "the URL has fewer than three Sentinels, so a partition that leaves one with an old primary can \
+            give two leaders; list each Sentinel";
+        findings.push(Finding::good("sentinels", text));
     }
+
+    let risk = |cause| {
+        format!("{cause}, so a partition that cuts a leader off from most Sentinels can give two leaders")
+    };
     if probe.refuses_wait(group, deadline) {
-        let text = "the server refuses WAIT, so a partition that cuts a leader off from most Sentinels can give two leaders; \
-            give this user +wait";
-        warnings.push(text.to_owned());
+        findings.push(Finding::problem("primary", risk("the server refuses WAIT"), "give this user +wait"));
     }
-    warnings
+    if store.endpoint().hides_replicas() {
+        let text = risk("the Sentinels hide the number of replicas") + "; give their user +sentinel|master";
+        findings.push(Finding::good("sentinels", &text));
+    }
+    if let Err(error) = probe.expect_proof(group, deadline) {
+        let advice = "restore most of the Sentinels, or all replicas";
+        findings.push(Finding::problem("primary", format!("nobody can lead: {error}"), advice));
+    }
+    findings
 }
 
 /// The finding if a failover would leave this primary writable. Its open connections would then never notice the failover.
@@ -516,13 +526,15 @@ fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u3
     })
 }
 
-/// What the text of INFO means for a lease. With `knows_primary`, Sentinels or a cluster say which server is the primary.
+/// What the text of INFO means for a lease. With `knows_primary`, Sentinels or a cluster say which server is
+/// the primary.
 fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
     let fields =
         ["maxmemory", "maxmemory_policy", "aof_enabled", "connected_slaves"].map(|name| field(info, name));
     let [Some(limit), Some(policy), Some(append_only), Some(replicas)] = fields else {
-        let text = "this user cannot see eviction, persistence and replicas, nor that a restart or a failover may have lost a lease";
-        return vec![Finding::problem("info", text, "give it +info, or run this as another user")];
+        let text =
+            "this user cannot see eviction, persistence and replicas, nor that Redis may have lost a lease";
+        return vec![Finding::problem("info", text, "give it +info")];
     };
     let eviction = match (limit, policy) {
         (_, "noeviction") | ("0", _) => Finding::good("eviction", "Redis deletes no lease to free memory"),

@@ -2,6 +2,7 @@
 //!
 //! This folder executes the operations of `model`. It starts no thread, and never decides when to acquire or renew.
 
+pub(crate) mod evaluation;
 #[cfg(feature = "runner")]
 pub(crate) mod handover;
 mod kept;

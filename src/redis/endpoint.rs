@@ -250,6 +250,11 @@ impl Endpoint {
         Some(sentinels.servers.len() >= primary::proof::FEWEST_FOR_MAJORITY)
     }
 
+    /// Whether there are Sentinels, and their ACL hides the number of replicas. They must have been asked.
+    pub(crate) fn hides_replicas(&self) -> bool {
+        matches!(&self.topology, Topology::Sentinel(sentinels) if sentinels.hide_replicas())
+    }
+
     /// Whether keys are spread over several servers.
     pub(crate) fn is_cluster(&self) -> bool {
         matches!(self.topology, Topology::Cluster(_))

@@ -1,6 +1,8 @@
-//! Preloaded into a Redis server, this makes it report an uptime of a week. A new group then leads at once, as it does in production.
+//! Preloaded into a Redis server, this makes it report an uptime of a week. A new group then leads at once,
+//! as it does in production.
 //!
-//! The last release's tests start their own servers, and cannot call them ephemeral. Only `run_old_tests.sh` builds this file.
+//! The last release's tests start their own servers, and cannot call them ephemeral. Only `run_old_tests.sh`
+//! builds this file.
 
 use std::time::SystemTime;
 

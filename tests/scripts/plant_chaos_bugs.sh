@@ -38,8 +38,8 @@ plant() {
     noticed=$((noticed + 1))
 }
 
-plant lease-without-replicas sentinel 'two leaders: strict-' src/election/model/strictness.rs \
-    'self.replicas.div_ceil(2)' '0'
+plant lease-on-old-primary sentinel 'two leaders' src/election/store/redis/session/primary.rs \
+    'SentinelProof::NotNeeded => return results,' '_ if true => return results, SentinelProof::NotNeeded => return results,'
 plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/connection.rs \
     'let mut confirmed = None;' 'let (mut confirmed, replicas) = (None, replicas.min(0));'
 plant unchecked-acknowledgement one_server 'early batch|miscounted batch|enqueued twice' src/runner/store/settle/end_runs.lua \

@@ -7,7 +7,7 @@ use super::plan::{Nanos, PacketFaults, Settings};
 use crate::base::Instant;
 use crate::election::model::{Action, Group, InstanceId, LeaseOperation, LeaseScript, Reason};
 use crate::election::rules::machine::{Input, Machine};
-use crate::election::store::strict::Evaluation;
+use crate::election::store::evaluation::Evaluation;
 
 /// One instance. Each of its lives is a new process with a new id.
 #[derive(Debug)]

@@ -55,7 +55,8 @@ struct Pair<'a> {
     now: Nanos,
 }
 
-/// Makes the scripts read the time, the uptime and the number of flushes from a key, so that they are the same on both sides.
+/// Makes the scripts read the time, the uptime and the number of flushes from a key, so that they are the
+/// same on both sides.
 const TEST_CLOCK: &str = "local real = redis
     local function call(name, ...)
       if name == 'TIME' then return {0, real.call('HGET', 'clock', 'micros')} end

@@ -53,8 +53,9 @@ pub(super) enum Conditions {
     /// Everything that the promises cover, and lost data after failovers, restarts and deletions. In strict mode there must
     /// still be one leader.
     Failover,
-    /// Default options, while the primary loses data: in restarts with and without a snapshot, flushes, evictions, and failovers
-    /// to a replica that lags. Under Sentinel there are also partitions, and old primaries. There must still be one leader.
+    /// Default options, while the primary loses data: in restarts with and without a snapshot, flushes,
+    /// evictions, and failovers to a replica that lags. Under Sentinel there are also partitions, and old
+    /// primaries. There must still be one leader.
     Loss,
 }
 

@@ -36,7 +36,7 @@ pub(crate) struct LeaseOptions {
     /// Prevent a second leader even on a second primary; takes the primary's replica count
     ///
     /// Half of the replicas, rounded up, must acknowledge every acquisition and renewal. Whenever Redis may have lost
-    /// data, the group has no leader for --longest-ttl. Set it on every instance. Counts above 0 may differ by one.
+    /// data, no term begins for --longest-ttl. Set it on every instance. Counts above 0 may differ by one.
     #[arg(long, value_name = "REPLICAS", value_parser = replica_count)]
     pub(crate) strict: Option<u32>,
 

@@ -226,8 +226,8 @@ impl<'a> JobTable<'a> {
         is_back_in_time || hand_over.is_retry && self.shards.status().members > 1
     }
 
-    /// After a restart or a failover of Redis, strict mode parks a released lease, unless its term has since been renewed for
-    /// the longest ttl. That would cost a healthy job its runs, so it keeps its term until it has failed for longer.
+    /// Strict mode parks a released lease for the longest ttl after each restart, failover or full sync. That
+    /// would cost a healthy job its runs, so it keeps its term until it has failed for longer.
     fn can_restart_term(&self, failing_for: Duration) -> bool {
         let lease = &self.options.lease;
         lease.strict.is_none() || failing_for >= lease.longest_ttl.unwrap_or(lease.ttl) + lease.ttl

@@ -676,7 +676,8 @@ impl Builder {
         self
     }
 
-    /// Prevents a second leader even if Redis loses a lease without a trace. [`Strict`] says what that costs.
+    /// Prevents a second leader even if nothing else decides between two primaries. [`Strict`] says what that
+    /// costs.
     ///
     /// Defaults to not strict.
     pub fn strict(mut self, strict: Strict) -> Self {

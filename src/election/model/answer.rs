@@ -36,7 +36,8 @@ pub enum Answer {
         left: Duration,
         /// Whether somebody has asked this term's leader to step down.
         resign: bool,
-        /// When the server was last known to be the primary, if that needs a proof. The deadline counts from no later time.
+        /// When the server was last known to be the primary, if that needs a proof. The deadline counts from
+        /// no later time.
         proved_at: Option<Instant>,
     },
     /// To a release: the lease was deleted.

@@ -147,7 +147,8 @@ pub(crate) enum FollowUpScript {
     Announce { token: u64 },
     /// Release a win on a server that may not be the primary, and notify nobody.
     Withdraw { token: u64 },
-    /// Strict mode: record a new data set in which a quorum has acknowledged a write, and park the lease from now on.
+    /// Strict mode: record a new data set in which a quorum has acknowledged a write, and park the lease from
+    /// now on.
     ConfirmDataSet { data_set: DataSetId },
     /// Strict mode: count one replica fewer, if one has been missing since this time.
     ForgetReplica { missing_since: Duration },

@@ -4,7 +4,7 @@
 //! - If more replicas are attached than configured, the group records their number in Redis. These are the *counted*
 //!   replicas.
 //! - A *data set* is a server's data between two events that can lose writes, such as a restart or a failover.
-//! - On a new data set, the lease is *parked*: nobody leads for the longest ttl, so that any earlier leader's term has
+//! - On a new data set, the lease is *parked*: no term begins for the longest ttl, so that any earlier leader's term has
 //!   ended.
 
 use std::fmt;

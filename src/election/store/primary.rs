@@ -1,23 +1,26 @@
-//! Under Sentinel, a win or a renewal counts only with a *proof* that its server is the primary. This file does no I/O.
+//! Under Sentinel, a win or a renewal counts only with a *proof* that its server is the primary. This file
+//! does no I/O.
 //!
-//! A primary that was replaced goes on accepting writes, and the new one parks the lease for only one ttl. So no deadline may count
-//! from a time after the replacement. Most Sentinels prove that by naming the server. All replicas prove it by acknowledging the
-//! write, because a promoted one no longer does.
+//! A primary that was replaced goes on accepting writes, and the new one parks the lease for only one ttl. So
+//! no deadline may count from a time after the replacement. Most Sentinels prove that by naming the server.
+//! All replicas prove it by acknowledging the write, because a promoted one no longer does.
 
 use std::time::Duration;
 
-use super::strict::Evaluation;
+use super::evaluation::Evaluation;
 use crate::base::Instant;
 use crate::election::model::{Answer, LeaseOperation};
 use crate::redis::CallError;
 
-/// A renewal's proof may be older than the renewal by this part of the ttl, an eighth. The Sentinels' regular polls then suffice.
+/// A renewal's proof may be older than the renewal by this part of the ttl, an eighth. The Sentinels' regular
+/// polls then suffice.
 const PROOF_AGE_PART: u32 = 8;
 
-/// The earliest proof that will do for this answer, to a request that was sent and answered at these times. `None` if the answer
-/// grants nothing.
+/// The earliest proof that will do for this answer, to a request that was sent and answered at these times.
+/// `None` if the answer grants nothing.
 ///
-/// A win needs a proof from after it. The lease may have expired on an old primary while its leader renews on the new one.
+/// A win needs a proof from after it. The lease may have expired on an old primary while its leader renews on
+/// the new one.
 pub(crate) fn needs_proof_since(
     answer: &Answer,
     ttl: Duration,

@@ -1,4 +1,5 @@
-//! Strict mode: a quorum of replicas on top of the usual scripts, which prevents two leaders even on two primaries.
+//! Strict mode: a quorum of replicas on top of the usual scripts, which prevents two leaders even on two
+//! primaries.
 //!
 //! **Quorum.** A win or a renewal counts only if half of the replicas, rounded up, acknowledge it. With the primary
 //! they are more than half of all servers, so no other primary can have as many.
@@ -9,9 +10,11 @@
 //! replicas have answered, and a removed replica looks like one that is cut off. So one that is missing for the longest
 //! ttl counts as removed. The guide's page on strict mode says what that assumes.
 //!
-//! **Data sets.** Redis gives its data set a new id, the `master_replid`, when it restarts or is promoted. An earlier primary may
-//! have a quorum until one has acknowledged a write in the new data set. So no attempt wins in a data set that is not recorded.
-//! Whoever first gets a quorum there *confirms* it, which records its id and parks the lease for the longest ttl from then on.
+//! **Data sets.** Redis gives its data set a new id, the `master_replid`, when it restarts or is promoted. An
+//! earlier primary may have a quorum until one has acknowledged a write in the new data set. So no attempt
+//! wins in a data set that is not recorded.
+//! Whoever first gets a quorum there *confirms* it, which records its id and parks the lease for the longest
+//! ttl from then on.
 //!
 //! An old primary that was never demoted keeps its id, and can get its replicas back after they have acknowledged a lease
 //! elsewhere. They then need a full sync, unless they were restored from a snapshot, so the number of full syncs is part of
@@ -19,36 +22,13 @@
 //!
 //! This file does no I/O. It decides what a reply means, and `redis/session/strict.rs` waits for the replicas.
 
-use std::time::Duration;
-
-use crate::base::millis;
+use super::evaluation::{Evaluation, ReplicaWait, after_follow_up};
 use crate::election::model::{
     Answer, FollowUpScript, Group, LeaseOperation, LeaseScript, ScriptReply, Strictness,
 };
 use crate::redis::{CallError, ErrorClass, Outcome};
 
-/// A request waits for acknowledgements by replicas for at most this part of the ttl, an eighth.
-const REPLICA_WAIT_PART: u32 = 8;
-/// It never waits longer than this, so that a win without a quorum can be released within the same call limit.
-const LONGEST_REPLICA_WAIT: Duration = Duration::from_secs(1);
-
-/// How long a batch waits for its acknowledgements by replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct ReplicaWait {
-    /// How many replicas must acknowledge the batch.
-    pub(crate) replicas: u32,
-    /// In whole milliseconds. Never zero, because `WAIT` would take that for no limit.
-    pub(crate) limit: Duration,
-}
-
 impl ReplicaWait {
-    /// The wait for a lease with this ttl.
-    pub(crate) fn new(replicas: u32, ttl: Duration) -> Self {
-        let limit = (ttl / REPLICA_WAIT_PART).min(LONGEST_REPLICA_WAIT);
-        // `WAIT` takes whole milliseconds, and would wait forever with 0.
-        Self { replicas, limit: Duration::from_millis(millis(limit).max(1)) }
-    }
-
     /// Raises this wait to half of the replicas that the reply counts, since more may be attached than are configured.
     pub(crate) fn raised_by(self, reply: &ScriptReply) -> Self {
         let quorum = reply.counted.map_or(0, |counted| counted.replicas.div_ceil(2));
@@ -64,7 +44,8 @@ impl ReplicaWait {
         })
     }
 
-    /// The wait that one operation needs. `None` unless it is strict, can grant leadership, and replicas are configured.
+    /// The wait that one operation needs. `None` unless it is strict, can grant leadership, and replicas are
+    /// configured.
     fn for_operation(operation: &LeaseOperation) -> Option<Self> {
         let replicas = operation.strict?.quorum();
         let can_grant = matches!(
@@ -73,14 +54,6 @@ impl ReplicaWait {
         );
         (replicas > 0 && can_grant).then(|| Self::new(replicas, operation.ttl))
     }
-}
-
-/// What a script's reply means for an operation.
-#[derive(Clone, Debug)]
-pub(crate) struct Evaluation {
-    pub(crate) result: Result<Answer, CallError>,
-    /// A second operation that this reply makes necessary. See [`after_follow_up`].
-    pub(crate) follow_up: Option<LeaseOperation>,
 }
 
 /// Executes an operation and any follow-up on a store in this process, so without waiting for replicas.
@@ -98,7 +71,8 @@ pub(crate) fn execute(
     }
 }
 
-/// Decides an operation's result and follow-up from its reply. It leaves the reply to one that is not strict as it is.
+/// Decides an operation's result and follow-up from its reply. It leaves the reply to one that is not strict
+/// as it is.
 ///
 /// `acknowledged` is how many replicas have acknowledged the request, or why `WAIT` has failed.
 pub(crate) fn evaluate(
@@ -121,37 +95,12 @@ pub(crate) fn evaluate(
 }
 
 impl Evaluation {
-    /// A result that needs no follow-up.
-    pub(crate) fn done(result: Result<Answer, CallError>) -> Self {
-        Self { result, follow_up: None }
-    }
-
-    /// Evaluates an answer from a server that may not be the primary. A win or a renewal fails with `error`.
-    pub(crate) fn unproven(operation: &LeaseOperation, answer: Answer, error: CallError) -> Self {
-        match answer {
-            // Nobody leads with this lease, so it must not keep others out. The followers are not notified, because they would
-            // fare no better.
-            Answer::Won { token, .. } => Self {
-                result: Err(error),
-                follow_up: Some(operation.followed_by(FollowUpScript::Withdraw { token })),
-            },
-            Answer::Renewed { .. } => Self::done(Err(error)),
-            // These grant no leadership. A new answer must not join them unnoticed.
-            Answer::Held(_)
-            | Answer::Released
-            | Answer::HandedOver
-            | Answer::Vacant
-            | Answer::Outdated
-            | Answer::Recorded
-            | Answer::Job(_) => Self::done(Ok(answer)),
-        }
-    }
-
     /// Evaluates an operation that enough replicas have acknowledged. Its answer stands, but may need a follow-up.
     fn with_quorum(operation: &LeaseOperation, reply: ScriptReply) -> Self {
         let ScriptReply { answer, data_set, counted } = reply;
         let new_data_set = data_set.filter(|_| !matches!(answer, Answer::Won { .. }));
-        // A reply has `missing_since` once a replica has been missing for the longest ttl, and so counts as removed.
+        // A reply has `missing_since` once a replica has been missing for the longest ttl, and so counts as
+        // removed.
         let missing_since = counted.and_then(|counted| counted.missing_since);
         let follow_up = match (new_data_set, missing_since) {
             (Some(data_set), _) => Some(FollowUpScript::ConfirmDataSet { data_set }),
@@ -162,26 +111,6 @@ impl Evaluation {
             (None, _) => None,
         };
         Self { result: Ok(answer), follow_up: follow_up.map(|follow_up| operation.followed_by(follow_up)) }
-    }
-}
-
-/// The final result of an operation, given the `result` of its [`Evaluation`] and the `reply` to its follow-up.
-///
-/// The result shows which follow-up that was: an error is followed by `Withdraw`, and a parked lease by `ConfirmDataSet`.
-pub(crate) fn after_follow_up(
-    result: Result<Answer, CallError>,
-    reply: Result<ScriptReply, CallError>,
-) -> Result<Answer, CallError> {
-    match (result, reply) {
-        // The lease stays parked until its data set can be confirmed. The user must know why nobody leads.
-        (Ok(Answer::Held(_)), Err(error)) => Err(error.with_outcome(Outcome::Refused)),
-        // After a win or a renewal, the next renewal repeats a follow-up that has failed.
-        (Ok(answer), _) => Ok(answer),
-        // The win was withdrawn, or its lease was gone already. So the outcome is no longer unknown:
-        // this instance holds nothing.
-        (Err(error), Ok(_)) => Err(error.with_outcome(Outcome::Refused)),
-        // Withdrawing has failed, so this instance may still hold the lease.
-        (Err(error), Err(_)) => Err(error),
     }
 }
 
@@ -228,6 +157,8 @@ fn too_few_replicas(
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use crate::election::model::{Action, DataSetId, HeldLease, InstanceId, Rank};
 

@@ -36,6 +36,11 @@ pub(crate) struct HandOver {
 }
 
 impl Planner {
+    /// This machine has waited for its first term, as for a parked lease. A new schedule must not lose that time.
+    pub(crate) fn waited(&mut self, duration: Duration) {
+        self.memory.first_wait = duration;
+    }
+
     /// A term of this machine has begun.
     pub(crate) fn promoted(&mut self) {
         self.term = TermState::default();
@@ -154,8 +159,13 @@ impl Planner {
             ));
         }
 
+        let first_wait = mem::take(&mut self.memory.first_wait);
+        if !first_wait.is_zero() {
+            self.memory.begins_at = record.now.checked_sub(first_wait);
+        }
         DueProgress {
             now: record.now,
+            done_until: known.done_until.or(self.memory.begins_at),
             resumed_at: self.memory.pause.resumed_at,
             listed_at: self.definition.listing.since,
             ..known

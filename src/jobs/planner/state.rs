@@ -65,6 +65,10 @@ pub(crate) struct Planner {
 pub(super) struct Memory {
     /// As this machine last knew them, in case Redis loses the record.
     pub(super) progress: Option<DueProgress>,
+    /// How long this machine has waited for its first term. A new schedule begins that much earlier, at
+    /// `begins_at`.
+    pub(super) first_wait: Duration,
+    pub(super) begins_at: Option<SystemTime>,
     pub(super) pause: Pause,
     /// The last run, if its result has not reached Redis.
     pub(super) unrecorded: Option<LateResult>,

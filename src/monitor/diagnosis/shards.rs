@@ -1,5 +1,7 @@
 //! The problems of a sharded group.
 
+use std::time::Duration;
+
 use super::streaks::failing_terms;
 use super::{crontabs, fences};
 use crate::base::text::{counted, excerpt};
@@ -8,6 +10,9 @@ use crate::monitor::snapshot::GroupSnapshot;
 use crate::runner::diagnosis::outcomes::{Check, HANDOVER};
 use crate::runner::model::{Streak, commonest_error};
 use crate::runner::{Problem, ProblemKind};
+
+/// A parked shard gets a holder by itself, unless it is parked again and again.
+const LONGEST_PARKING: Duration = Duration::from_secs(60);
 
 /// The commonest error is that of this many shards.
 const COMPARED_ERRORS: usize = 100;
@@ -77,8 +82,11 @@ fn unheld(group: &GroupSnapshot, found: &ShardsInspection) -> Option<Problem> {
     let (name, since) = (group.name(), group.unheld_since?);
     let free =
         Vec::from_iter(found.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.name.as_str()));
+    let unheld_for = group.status.now.duration_since(since).ok()?;
+    let is_parked =
+        !free.is_empty() && found.shards.iter().all(|it| it.leader.is_some() || it.remaining.is_some());
     let (summary, cause) = match found.members.len() {
-        _ if group.status.now.duration_since(since).ok()? < HANDOVER => return None,
+        _ if unheld_for < HANDOVER || (is_parked && unheld_for < LONGEST_PARKING) => return None,
         _ if free.is_empty() => (
             format!("Group {name} has no candidates"),
             "All of its instances are drained or only route requests.".to_owned(),

@@ -16,10 +16,10 @@ use crate::base::{Instant, log};
 use crate::redis::connect::lookup::Lookups;
 use crate::redis::connect::{Connected, Connector};
 use crate::redis::deadline::{Deadline, Waker};
-use crate::redis::endpoint::Endpoint;
 use crate::redis::endpoint::cluster::{ClusterMap, Redirect};
 use crate::redis::endpoint::primary::proof::SentinelProof;
 use crate::redis::endpoint::server::Address;
+use crate::redis::endpoint::{Endpoint, Topology};
 use crate::redis::error::{CallError, ErrorClass, Misconfigured, Outcome, TOO_LARGE, failed};
 use crate::redis::error_code::ErrorCode;
 use crate::redis::server_error::Usage;
@@ -134,10 +134,22 @@ impl Connection {
         self.connector.endpoint.server.is_ephemeral
     }
 
-    /// Whether the Sentinels have named the server of the last call as the primary since then. Waits for them until the deadline.
+    /// Whether the Sentinels have named the server of the last call as the primary since then. Waits for them
+    /// until the deadline.
     pub(crate) fn ask_sentinels(&self, since: Instant, deadline: &Deadline) -> SentinelProof {
         let Some(server) = &self.last_server else { return SentinelProof::NotNeeded };
         self.connector.ask_sentinels(server, since, deadline)
+    }
+
+    /// If too few Sentinels answer for a proof, returns how many replicas would give one instead. Never waits.
+    pub(crate) fn replicas_for_proof(&self) -> Option<u32> {
+        let Topology::Sentinel(sentinels) = &self.connector.endpoint.topology else { return None };
+        match sentinels.proof(self.last_server.as_ref()?, Instant::NEVER) {
+            SentinelProof::Missing { replicas } if !sentinels.may_prove(Instant::from_nanos(0)) => {
+                Some(replicas)
+            }
+            _ => None,
+        }
     }
 
     /// Connects now instead of at the first call. On a cluster this does nothing, since the node depends on the call.

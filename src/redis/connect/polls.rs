@@ -279,7 +279,7 @@ impl Handshake<'_> {
                     run_id: run_id(&details, &server),
                     server,
                     epoch: epoch.unwrap_or_default(),
-                    replicas: replicas.unwrap_or_default(),
+                    replicas,
                 })
                 .ok_or_else(|| self.error(ErrorClass::Transient, "gave an invalid address for the primary")),
         }

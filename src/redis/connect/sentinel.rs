@@ -96,7 +96,8 @@ impl Connector {
         }
     }
 
-    /// Finds out whether enough Sentinels have named this server since then. It asks them only if their regular polls do not show that.
+    /// Finds out whether enough Sentinels have named this server since then. It asks them only if their
+    /// regular polls do not show that.
     pub(in crate::redis) fn ask_sentinels(
         &self,
         server: &Address,

@@ -325,6 +325,11 @@ impl Sentinels {
     pub(in crate::redis) fn may_prove(&self, asked_at: Instant) -> bool {
         self.answers().choice.votes().count_responsive(asked_at) >= proof::needed(self.servers.len())
     }
+
+    /// Whether the Sentinels that answer do not say how many replicas there are.
+    pub(in crate::redis) fn hide_replicas(&self) -> bool {
+        self.answers().namings.iter().flatten().all(|naming| naming.vote.replicas.is_none())
+    }
 }
 
 /// For people.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use harness::electors::{MS, SAFE_TTL, builder, holder, leads, patient};
+use harness::electors::{MS, SAFE_TTL, attempts, builder, holder, leads, patient};
 use harness::replicas::ok;
 use harness::warnings::warnings;
 use harness::{CAP, Proxy, Reply, Server, eventually, in_own_process, wait_until};
@@ -74,7 +74,15 @@ fn a_win_is_withdrawn_if_neither_most_sentinels_nor_all_replicas_confirm_it() {
     let error = elector.on_error().recv_timeout(CAP).expect("the attempt fails");
     assert!(error.to_string().contains("may no longer be the primary"), "{error}");
     assert_eq!(elector.status().counters.promotions, 0);
-    assert!(site.primary.admin().calls("del") > 1, "it is withdrawn");
+    assert_eq!(holder(&mut site.primary.admin(), elector.key()), None, "it is withdrawn");
+
+    // Further wins would keep the lease from an instance that reaches the Sentinels.
+    let wins = site.primary.admin().calls("set");
+    attempts(&elector, 2);
+    assert_eq!(site.primary.admin().calls("set"), wins);
+    let store = RedisStore::open(&url).expect("a good URL");
+    let findings = store.check("job").expect("an answer");
+    assert!(findings.iter().any(|finding| finding.text.starts_with("nobody can lead")), "{findings:?}");
 
     site.sentinels[1].restart();
     leads(&elector);
@@ -105,7 +113,7 @@ fn a_user_without_wait_keeps_its_leader_without_the_sentinels_and_is_warned() {
         let (_links, url) = site.links();
         ok(&site.primary, &["ACL", "SETUSER", "default", "-wait"]);
         let findings = RedisStore::open(&url).expect("a good URL").check("job").expect("an answer");
-        assert!(findings.iter().any(|finding| finding.text.contains("+wait")), "{findings:?}");
+        assert!(findings.iter().any(|finding| finding.to_string().contains("+wait")), "{findings:?}");
 
         let leader = start(&format!("{url}?ephemeral=true"), SAFE_TTL);
         leads(&leader);

@@ -376,24 +376,3 @@ fn who_leads_is_a_whole_answer_while_leaders_change() {
         assert!(!terms[1 - which].contains(&token), "{leader:?}: the token of the other one's term");
     }
 }
-
-#[test]
-fn a_clean_up_after_redis_has_lost_the_lease_is_told_of_persistence_and_not_of_a_longer_margin() {
-    let server = Server::start();
-    let (promoted, promotions) = unbounded();
-    let elector = builder(&server.url(), "job")
-        .on_promote(move |_| promoted.send(()).unwrap_or_default())
-        .on_demote(|_| thread::sleep(SAFE_TTL / 10))
-        .start()
-        .expect("good options");
-    promotions.recv_timeout(CAP).expect("it leads");
-    expire(&mut server.admin(), elector.key());
-
-    let errors = elector.on_error();
-    let report = eventually(CAP, || errors.try_iter().find(|it| it.kind() == ErrorKind::Overrun).ok_or(()))
-        .to_string();
-    assert!(
-        report.contains("persistence or use strict mode") && !report.contains("safety_margin"),
-        "{report}"
-    );
-}

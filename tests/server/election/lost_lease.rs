@@ -9,8 +9,8 @@ use harness::electors::{
 };
 use harness::replicas::{Replicas, acknowledge, ok};
 use harness::warnings::warnings;
-use harness::{CAP, Proxy, Server, eventually, in_own_process, run, wait_until};
-use taskrunner::election::{Elector, inspect};
+use harness::{CAP, Process, Proxy, Server, eventually, in_own_process, run, wait_until};
+use taskrunner::election::{Elector, history, inspect};
 
 /// A leader that cannot notice a loss until its link passes again.
 struct CutOff {
@@ -129,13 +129,36 @@ fn status_explains_a_parked_lease_and_forget_does_not_end_the_wait() {
 }
 
 #[test]
-fn a_single_try_waits_out_a_new_server() {
+fn a_command_that_may_give_up_waits_out_a_new_server() {
+    side_by_side(["--try", "--try-for=500ms"], |option| {
+        let server = Server::start();
+        let mut command = taskrunner(&["run", "--group=job", "--ttl=3s", option, "--", "echo", "ran"]);
+        let output = run(command.env("REDIS_URL", server.plain_url()));
+        assert_eq!((output.status.code(), &*output.stdout), (Some(0), &b"ran\n"[..]), "{output:?}");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_new_schedule_keeps_the_due_times_that_pass_while_the_lease_is_parked() {
     let server = Server::start();
-    let url = server.plain_url();
-    let output = run(&mut taskrunner(&[
-        "run", "--group", "job", "--ttl", "2s", "--try", "--redis", &url, "--", "echo", "ran",
-    ]));
-    assert_eq!((output.status.code(), &*output.stdout), (Some(0), &b"ran\n"[..]), "{output:?}");
+    let mut command =
+        taskrunner(&["run", "--group=job", "--ttl=5s", "--every=1s", "--missed=all", "--", "true"]);
+    let _process = Process::capture(command.env("REDIS_URL", server.plain_url()));
+    let (term, run) = eventually(CAP, || {
+        let history = history(&server.url(), "job").expect("an answer");
+        history.terms.last().cloned().zip(history.runs.last().cloned()).ok_or("nothing has run")
+    });
+    assert!(run.due.expect("a due time") + Duration::from_secs(1) < term.started_at, "{run:?} in {term:?}");
+}
+
+#[test]
+fn a_parked_lease_is_no_problem() {
+    let server = Server::with(&["--appendonly", "yes"]);
+    let _elector = standby(&server.plain_url());
+    wait_until(|| inspect(&server.url(), "job").expect("an answer").remaining.is_some());
+    let output = run(&mut taskrunner(&["problems", "--redis", &server.plain_url()]));
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]

@@ -28,7 +28,7 @@ use super::server::Ask;
 use crate::election::model::{InstanceId, ScriptReply};
 use crate::election::rules::machine::Input;
 use crate::election::store::GroupKeys;
-use crate::election::store::strict::ReplicaWait;
+use crate::election::store::evaluation::ReplicaWait;
 use crate::redis::{CallError, ErrorClass, Outcome};
 use go::Go;
 use lockouts::LockedOutJob;

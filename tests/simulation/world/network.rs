@@ -9,7 +9,8 @@ use super::{Event, GO, Packet, SOON, World, passing};
 use crate::election::model::{Action, Answer, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
 use crate::election::rules::machine::Input;
 use crate::election::rules::succession::HEAD_START;
-use crate::election::store::strict::{ReplicaWait, after_follow_up, evaluate};
+use crate::election::store::evaluation::{ReplicaWait, after_follow_up};
+use crate::election::store::strict::evaluate;
 use crate::redis::{CallError, Outcome};
 
 /// Marks the number of a second request, which follows from the answer to the first.

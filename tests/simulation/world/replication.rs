@@ -8,7 +8,7 @@ use super::{Event, Packet, World};
 use crate::election::model::{Answer, ScriptReply};
 use crate::election::rules::machine::Input;
 use crate::election::store::GroupKeys;
-use crate::election::store::strict::ReplicaWait;
+use crate::election::store::evaluation::ReplicaWait;
 use crate::redis::CallError;
 
 /// An executed request whose reply waits until replicas acknowledge it.

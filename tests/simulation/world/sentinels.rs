@@ -5,12 +5,13 @@ use super::super::chance::Chance;
 use super::{World, passing};
 use crate::base::Instant;
 use crate::election::model::{Answer, LeaseOperation};
+use crate::election::store::evaluation::Evaluation;
 use crate::election::store::primary::{evaluate_proof, needs_proof_since};
-use crate::election::store::strict::Evaluation;
 use crate::redis::Outcome;
 
 impl<C: Chance> World<'_, C> {
-    /// Decides whether an answer from this server counts. In the worst case, they have named it until the very end.
+    /// Decides whether an answer from this server counts. In the worst case, they have named it until the
+    /// very end.
     pub(super) fn ask_sentinels(
         &self,
         who: usize,

@@ -73,7 +73,7 @@ fn new_instance() {
 fn roll_back_and_forth(mut old: Command) {
     let server = Server::start();
     let journal = Journal::of_text();
-    old.args([&server.url(), "app:leader", &TTL.as_millis().to_string()]);
+    old.args([&server.plain_url(), "app:leader", &TTL.as_millis().to_string()]);
     old.stdin(Stdio::piped()).stdout(journal.file());
     let new = child_command("old_locks::new_instance", (server.url(), journal.path()));
     let mut deployment = Deployment { fleet: Fleet::new(), journal, old, new, changes: 0 };

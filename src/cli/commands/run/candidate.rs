@@ -1,5 +1,6 @@
 //! This instance in the election: waiting for a term, explaining the wait, and giving up.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,11 +13,14 @@ use crate::cli::process::{
     CHECK_INTERVAL, EarlyExit, Holder, KEEPER_ALLOWANCE, Signals, Term, report_unless_logged,
 };
 use crate::election::{
-    Builder, Elector, Error, ErrorKind, Event, Leader, Leadership, Operation, Status, is_record_inaccessible,
+    Builder, Elector, Error, ErrorKind, Event, Inspection, Leader, Leadership, Operation, Status,
+    is_record_inaccessible,
 };
 
 /// Shorter waits are not reported.
 const QUIET_WAIT: Duration = Duration::from_secs(1);
+/// How long `--try-for` allows for a win once the lease is no longer parked.
+const TIME_TO_WIN: Duration = Duration::from_secs(2);
 
 /// How long a standby that has never led waits out a refusal. Only a restart can give it a new password.
 const REFUSAL_LIMIT: Duration = Duration::from_secs(60);
@@ -63,7 +67,9 @@ impl<'a> Candidate<'a> {
     ) -> Result<Term<'_>, EarlyExit> {
         let (events, since) = (self.elector.events(), Instant::now());
         let limit = self.options.try_for.filter(|_| !self.options.tries_once());
-        let give_up_at = since + limit.unwrap_or(Duration::MAX);
+        let mut give_up_at = since + limit.unwrap_or(Duration::MAX);
+        // In strict mode a parked lease is routine, and can last far longer than a ttl.
+        let mut may_wait_longer = self.options.lease.strict.is_none();
         let (mut explained, mut error) = (None, None);
         let mut is_standby = false;
         let mut refusal = RefusalTimer::default();
@@ -86,7 +92,7 @@ impl<'a> Candidate<'a> {
                 }
                 error = None;
                 if Instant::now() >= give_up_at {
-                    self.give_up()?;
+                    give_up_at = Instant::now() + self.give_up(mem::take(&mut may_wait_longer))?;
                 }
             }
             if Instant::now() >= since + QUIET_WAIT
@@ -144,13 +150,17 @@ impl<'a> Candidate<'a> {
         }
     }
 
-    /// Ends a wait with `--try-for`, unless this instance has just won.
-    fn give_up(&self) -> Result<(), EarlyExit> {
+    /// Ends a wait with `--try-for`, or returns for how long it goes on. It does so if this instance has just
+    /// won, or if it `may_wait_longer` for a parked lease: nobody else would do the job.
+    fn give_up(&self, may_wait_longer: bool) -> Result<Duration, EarlyExit> {
         // The last known leader may be long gone, and Redis with it.
-        let leader = self.elector.current_leader()?.leader;
+        let Inspection { leader, remaining, .. } = self.elector.current_leader()?;
         let status = self.elector.status();
         match (leader, status.failing_since.and(status.last_error)) {
-            _ if status.counters.promotions > 0 => Ok(()),
+            _ if status.counters.promotions > 0 => Ok(Duration::ZERO),
+            (None, None) if may_wait_longer && remaining.is_some() => {
+                Ok(remaining.unwrap_or_default() + TIME_TO_WIN)
+            }
             (Some(leader), _) if leader.id != self.elector.id() => {
                 Err(EarlyExit::NotLeader(format!("{} leads", self.name_of(&leader))))
             }

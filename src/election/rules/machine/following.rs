@@ -24,6 +24,9 @@ const EXPIRY_STEP: Duration = Duration::from_millis(1);
 const FAR_AHEAD: Duration = Duration::from_secs(24 * 60 * 60);
 /// A shard that wants a lease asks for it at least this many times per ttl.
 const SHARD_ATTEMPTS_PER_TTL: u32 = 5;
+/// A follower asks this many times per ttl while the lease is parked. It then soon sees a lease that was put
+/// back, and a full cache does not evict the record that says how long to wait.
+const PARKED_ATTEMPTS_PER_TTL: u32 = 8;
 
 #[derive(Debug)]
 pub(super) struct Following {
@@ -158,6 +161,9 @@ impl Following {
 
         let mut retry_at =
             if meanwhile.outdates_answer(step) { step.now } else { retry_time(&lease, sent_at, step) };
+        if lease.is_lost() {
+            retry_at = retry_at.min(sent_at + step.timing.ttl / PARKED_ATTEMPTS_PER_TTL);
+        }
         if must_poll(step) {
             // No notification announces the release of a shard, so ask at growing intervals.
             retry_at = retry_at.min(step.now + grow_backoff(step));

@@ -1,5 +1,7 @@
 //! Who leads, as far as this instance knows. That is for listeners, and never decides whether this instance leads.
 
+use std::mem;
+
 use super::{Effect, Step};
 use crate::election::model::{Answer, HeldLease, Leader, Operation, Timing};
 
@@ -8,6 +10,8 @@ pub(super) struct KnownLeader {
     current: Option<Leader>,
     /// The token in the last release notification.
     last_released_token: u64,
+    /// Whether the last answer was a lease that the store may have lost.
+    is_parked: bool,
     /// How many looks have found no lease since the leader last changed.
     pub(super) vacant_looks: u32,
 }
@@ -24,12 +28,14 @@ impl Step<'_> {
     /// Learns who leads from an answer that neither began nor renewed a term. Reports a misconfigured lease as an
     /// error of `operation`, the request that was answered.
     pub(super) fn note_holder(&mut self, operation: Operation, answer: Answer) {
+        let is_parked = matches!(&answer, Answer::Held(lease) if lease.is_lost());
+        let was_parked = mem::replace(&mut self.leader.is_parked, is_parked);
         // Only `Held` names a holder. After any other answer, such as `Vacant` or `Released`, no leader is known.
         let Answer::Held(lease) = answer else { return self.set_leader(None) };
         if lease.remaining.is_none() {
             self.emit(Effect::LeaseWithoutExpiry { operation, holder: lease.holder.clone() });
         }
-        if let Some(remaining) = lease.remaining.filter(|_| lease.is_lost()) {
+        if let Some(remaining) = lease.remaining.filter(|_| is_parked && !was_parked) {
             self.emit(Effect::LeaseParked { remaining });
         }
         // Nobody leads under these two kinds of lease:
@@ -76,6 +82,7 @@ impl Step<'_> {
 
         // Checks of a vacant lease back off by this count. The next vacancy starts with a short delay again.
         self.leader.vacant_looks = 0;
+        self.leader.is_parked &= leader.is_none();
         self.leader.current.clone_from(&leader);
         self.emit(Effect::LeaderChanged(leader));
     }

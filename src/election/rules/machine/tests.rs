@@ -637,6 +637,15 @@ mod contending {
     }
 
     #[test]
+    fn a_parked_lease_is_reported_once_and_asked_for_often() {
+        let parked = |millis| Ok(Answer::Held(HeldLease::lost(MS * millis)));
+        let mut scene = Scene::new(TIMING);
+        scene.wakes(0, &["acquire attempt 1 floor 0 by 500"]).answer(10, parked(200), &["parked for 200ms"]);
+        scene.wakes(125, &["acquire attempt 2 floor 0 by 625"]).answer(135, parked(75), &[]);
+        scene.wakes(201, &["acquire attempt 3 floor 0 by 701"]);
+    }
+
+    #[test]
     fn late_renewals_and_returned_work_mean_nothing_to_a_follower() {
         let mut scene = following(TIMING);
         scene.at(20, Input::RenewedTooLate, &[]).at(

@@ -84,8 +84,8 @@ impl CleanUp {
     /// Whether the term's lease still keeps other instances from leading.
     fn is_protected(&self, shared: &SharedState) -> bool {
         match self.lease_end.get() {
-            // Redis has lost the lease. Only strict mode is sure to make the others wait until it would have expired.
-            Some((LeaseEnd::Vanished, until)) => self.timing.strict.is_some() && Instant::now() < *until,
+            // Redis has lost the lease. The others wait until it would have expired.
+            Some((LeaseEnd::Vanished, until)) => Instant::now() < *until,
             _ => !shared.lease_remaining(self.token).is_zero(),
         }
     }
@@ -116,9 +116,6 @@ impl CleanUp {
         match (lease_end, cleaner) {
             (_, Cleaner::Notifications) => {
                 "set wait_for_callbacks(false) if they only notify, or wait_for_callbacks(true) if the next leader must wait for them".to_owned()
-            }
-            (Some(LeaseEnd::Vanished), _) if self.timing.strict.is_none() => {
-                "Redis had lost the lease, so turn on its persistence or use strict mode".to_owned()
             }
             (_, Cleaner::QueuedCallbacks) => {
                 format!("{STOP_SHARDS_IN_PARALLEL}, or set wait_for_callbacks(false) if they only notify")

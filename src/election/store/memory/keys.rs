@@ -467,7 +467,8 @@ impl GroupKeys {
 
 /// Strict mode. `store/strict.rs` has its rules.
 impl GroupKeys {
-    /// Reads the data set and updates the count of replicas, if the caller is strict. Fails if too many are attached.
+    /// Reads the data set and updates the count of replicas, if the caller is strict. Fails if too many are
+    /// attached.
     fn check_replicas(
         &mut self,
         strict: Option<Strictness>,
@@ -482,8 +483,8 @@ impl GroupKeys {
         Ok(ReplicaCheck { is_new_data_set: term.data_set.as_ref() != Some(server.data_set), counted })
     }
 
-    /// Records a new data set in which a quorum has acknowledged a write, and parks the lease from now on. A leader in an
-    /// earlier data set may have renewed its lease until a moment ago.
+    /// Records a new data set in which a quorum has acknowledged a write, and parks the lease from now on. A
+    /// leader in an earlier data set may have renewed its lease until a moment ago.
     fn confirm_data_set(
         &mut self,
         data_set: &DataSetId,
@@ -501,8 +502,8 @@ impl GroupKeys {
         Ok(Answer::Recorded)
     }
 
-    /// Takes back a win on a server that may not be the primary. Nobody has led in that term, so it is removed from the
-    /// history.
+    /// Takes back a win on a server that may not be the primary. Nobody has led in that term, so it is
+    /// removed from the history.
     fn withdraw(&mut self, id: &InstanceId, token: u64, now: Duration) -> Answer {
         if self.is_held_by_another_term(id, token) {
             return self.look(now);
@@ -577,7 +578,8 @@ impl ServerState<'_> {
 }
 
 impl StoredTerm {
-    /// Records the leader's mode. One that is not strict forgets the data set, so that the next strict instance parks the lease.
+    /// Records the leader's mode. One that is not strict forgets the data set, so that the next strict
+    /// instance parks the lease.
     fn set_strictness(&mut self, strict: Option<Strictness>) {
         self.strict = strict;
         if strict.is_none() {

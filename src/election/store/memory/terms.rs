@@ -65,7 +65,7 @@ impl PastTerms {
         }
     }
 
-    /// Removes the latest term, because strict mode has taken its win back. Nobody has led, so the term must neither
+    /// Removes the latest term, because its win was withdrawn. Nobody has led, so the term must neither
     /// look like a crash nor count towards the next turn.
     pub(super) fn withdraw(&mut self) {
         self.terms = Arc::new(self.terms.iter().skip(1).cloned().collect());

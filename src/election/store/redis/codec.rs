@@ -1,7 +1,8 @@
 //! Turns an operation into a script's command, and the script's reply into an answer. No I/O.
 //!
-//! Strict mode (`store/strict.rs`) adds two things to replies. A *data set* is the server's data between two restarts,
-//! failovers or full syncs. The *counted* replicas are their recorded number, if more were attached than configured.
+//! Strict mode (`store/strict.rs`) adds two things to replies. A *data set* is the server's data between two
+//! restarts, failovers or full syncs. The *counted* replicas are their recorded number, if more were attached
+//! than configured.
 
 use std::time::Duration;
 
@@ -336,8 +337,8 @@ fn parse_millis(millis: &Value) -> Option<Duration> {
     text(millis)?.parse().ok().map(Duration::from_millis)
 }
 
-/// Completes an answer with the `rest` of its reply. In strict mode that is a list of a data set's id, which may be empty, and any
-/// counted replicas. Otherwise there is no rest. `None` if the reply is invalid.
+/// Completes an answer with the `rest` of its reply. In strict mode that is a list of a data set's id, which
+/// may be empty, and any counted replicas. Otherwise there is no rest. `None` if the reply is invalid.
 fn with_data_set_if_strict(
     operation: &LeaseOperation,
     answer: Answer,

@@ -90,6 +90,11 @@ impl Probe {
         reply.is_err_and(|error| error.code() == Some(ErrorCode::CrossSlot))
     }
 
+    /// Fails if too few Sentinels and replicas answer for an instance to prove that this server is the primary.
+    pub(crate) fn expect_proof(&mut self, group: &Group, deadline: &Deadline) -> Result<(), CallError> {
+        self.0.expect_proof(group, deadline.at().time_left(), deadline)
+    }
+
     /// Whether the server or the ACL refuses `WAIT`.
     pub(crate) fn refuses_wait(&mut self, group: &Group, deadline: &Deadline) -> bool {
         let reply = self.call::<Value>(group.lease(), cmd("WAIT").arg(0).arg(1), deadline);

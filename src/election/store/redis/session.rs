@@ -3,6 +3,7 @@
 //! A release first wakes only the *successor*, the follower that should lead next. The session notifies the other
 //! followers after a short *head start*, so that their attempts do not slow the successor down.
 
+mod follow_ups;
 mod primary;
 mod strict;
 mod volunteer;
@@ -32,6 +33,44 @@ pub(super) struct RedisSession {
 
 impl Session for RedisSession {
     fn execute(&mut self, batch: &[LeaseOperation], deadline: &Deadline) -> Vec<Result<Answer, CallError>> {
+        let attempt = batch.iter().find(|operation| is_acquire(operation));
+        let Some(Err(error)) =
+            attempt.map(|attempt| self.expect_proof(&attempt.group, attempt.ttl, deadline))
+        else {
+            return self.execute_all(batch, deadline);
+        };
+
+        // Only the attempts are held back.
+        let others = Vec::from_iter(batch.iter().filter(|operation| !is_acquire(operation)).cloned());
+        let mut results = self.execute_all(&others, deadline).into_iter();
+        let result_of = |operation| if is_acquire(operation) { None } else { results.next() };
+        batch.iter().map(result_of).map(|result| result.unwrap_or_else(|| Err(error.clone()))).collect()
+    }
+
+    fn waker(&self) -> Waker {
+        self.connection.waker()
+    }
+
+    fn lookups(&self) -> Lookups {
+        self.connection.lookups()
+    }
+}
+
+impl RedisSession {
+    pub(super) fn new(connection: Connection) -> Self {
+        Self {
+            connection,
+            has_read_policy: false,
+            strict: strict::StrictMode::default(),
+            volunteer: volunteer::Volunteer::default(),
+        }
+    }
+
+    fn execute_all(
+        &mut self,
+        batch: &[LeaseOperation],
+        deadline: &Deadline,
+    ) -> Vec<Result<Answer, CallError>> {
         let began_at = Instant::now();
         let (mut results, mut route) = if batch.iter().all(|operation| operation.strict.is_none()) {
             let replica_wait = None;
@@ -56,25 +95,6 @@ impl Session for RedisSession {
         results
     }
 
-    fn waker(&self) -> Waker {
-        self.connection.waker()
-    }
-
-    fn lookups(&self) -> Lookups {
-        self.connection.lookups()
-    }
-}
-
-impl RedisSession {
-    pub(super) fn new(connection: Connection) -> Self {
-        Self {
-            connection,
-            has_read_policy: false,
-            strict: strict::StrictMode::default(),
-            volunteer: volunteer::Volunteer::default(),
-        }
-    }
-
     /// Calls the batch's scripts in one round trip. `replica_wait` is a `WAIT` that strict mode sends after them.
     /// Returns the scripts' replies, the reply to that `WAIT`, and the route for calls that belong to this one.
     fn exchange(
@@ -84,7 +104,6 @@ impl RedisSession {
         deadline: &Deadline,
     ) -> (Replies, Option<Reply>, CallRoute) {
         let Some(first) = batch.first() else { return (Vec::new(), None, CallRoute::default()) };
-        let is_acquire = |operation: &LeaseOperation| matches!(operation.script, LeaseScript::Acquire { .. });
         // The session's first acquire also reads the eviction policy, to warn if Redis may evict the lease.
         let first_acquire = if self.has_read_policy { None } else { batch.iter().position(is_acquire) };
 
@@ -181,6 +200,10 @@ impl RedisSession {
         let request = Request::one(announcement.group.lease(), &command(announcement));
         self.connection.call_again(route, &request, deadline);
     }
+}
+
+fn is_acquire(operation: &LeaseOperation) -> bool {
+    matches!(operation.script, LeaseScript::Acquire { .. })
 }
 
 /// Whether a failover could explain this result: its outcome is unknown, or a renewal has found its lease gone.

@@ -1,8 +1,8 @@
 -- Reads the server's time, and each group's lease and fields of its term key. A user without the right to TIME gets no time.
 -- KEYS: lease and term of each group.
 -- ARGV: whether to refuse a replica (1 or 0), then the fields.
--- Returns the time, and for each group its holder, the ms for which the lease lasts or is parked, and the names and
--- values of the fields that it has.
+-- Returns the time, and for each group its holder, the ms for which the lease lasts or is parked, and the
+-- names and values of the fields that it has.
 --#include "../../../lua/time.lua"
 --#include "../../../election/store/redis/scripts/includes/check_write.lua"
 --#include "../../../election/store/redis/scripts/includes/unconfirmed.lua"

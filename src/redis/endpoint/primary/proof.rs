@@ -1,10 +1,12 @@
-//! When the Sentinels last proved that a server is the primary. A fallback or a silent Sentinel's standing vote proves nothing.
+//! When the Sentinels last proved that a server is the primary. A fallback or a silent Sentinel's standing
+//! vote proves nothing.
 
 use super::votes::Vote;
 use crate::base::Instant;
 use crate::redis::endpoint::server::Address;
 
-/// A URL with fewer addresses may list only some of the Sentinels, or one address for all. One answer is then enough.
+/// A URL with fewer addresses may list only some of the Sentinels, or one address for all. One answer is then
+/// enough.
 pub(in crate::redis) const FEWEST_FOR_MAJORITY: usize = 3;
 
 /// What the Sentinels say about the server of the last call.
@@ -14,7 +16,7 @@ pub(crate) enum SentinelProof {
     NotNeeded,
     /// Enough of them have named it, in polls that began at this time or later.
     NamedAt(Instant),
-    /// Too few have named it in time. They last listed this many replicas, counted as at least one.
+    /// Too few have named it in time. An acknowledgement by this many replicas would prove as much.
     Missing { replicas: u32 },
 }
 
@@ -43,7 +45,13 @@ pub(in crate::redis) fn judge(namings: &[Option<Naming>], server: &Address, sinc
     times.sort_unstable();
     match times.into_iter().nth_back(needed(namings.len()) - 1) {
         Some(at) if at >= since => SentinelProof::NamedAt(at),
-        _ => SentinelProof::Missing { replicas: of_server().map(|it| it.vote.replicas).fold(1, u32::max) },
+        named_at => {
+            let listed = of_server().filter_map(|naming| naming.vote.replicas).max();
+            // A stale Sentinel whose old primary has returned lists no replica either, so that counts only
+            // from a majority.
+            let fewest = u32::from(named_at.is_none());
+            SentinelProof::Missing { replicas: listed.unwrap_or(1).max(fewest) }
+        }
     }
 }
 
@@ -60,7 +68,7 @@ mod tests {
         let named = |host: &str, millis, replicas| {
             let run_id = Some(host[..1].to_owned());
             Some(Naming {
-                vote: Vote { server: server(host), epoch: 0, run_id, replicas },
+                vote: Vote { server: server(host), epoch: 0, run_id, replicas: Some(replicas) },
                 asked_at: at(millis),
             })
         };
@@ -72,7 +80,8 @@ mod tests {
             ("old answers", vec![named("a", 30, 1), named("a", 9, 2), None], Missing { replicas: 2 }),
             ("a minority", vec![named("a", 30, 1), named("b", 30, 2), None], Missing { replicas: 1 }),
             ("half", vec![named("a", 30, 2), named("a", 30, 2), None, None], Missing { replicas: 2 }),
-            ("no replica", vec![named("a", 9, 0)], Missing { replicas: 1 }),
+            ("no replica", vec![named("a", 9, 0), named("a", 9, 0), None], Missing { replicas: 0 }),
+            ("no replica, says a minority", vec![named("a", 30, 0), None, None], Missing { replicas: 1 }),
         ] {
             assert_eq!(judge(&namings, &server("a"), at(10)), expected, "{case}");
         }

@@ -93,7 +93,7 @@ mod tests {
             server: Address::Tcp { host: "redis".to_owned(), port },
             epoch: 0,
             run_id: None,
-            replicas: 0,
+            replicas: None,
         };
         let named = |port| PollResult::Named { vote: vote(port), is_same_connection: true };
         let now = Instant::from_millis(0);

@@ -21,8 +21,8 @@ pub(in crate::redis) struct Vote {
     pub(in crate::redis) epoch: u64,
     /// The id of the server's process, if the Sentinel tells it. It shows that two addresses are one server.
     pub(in crate::redis) run_id: Option<String>,
-    /// How many replicas it lists, whether or not they are up; zero if the ACL hides that.
-    pub(in crate::redis) replicas: u32,
+    /// How many replicas it lists, whether or not they are up. `None` if the ACL hides that.
+    pub(in crate::redis) replicas: Option<u32>,
 }
 
 /// How one poll of a Sentinel has ended.
@@ -383,7 +383,7 @@ mod tests {
         let second = |number: usize| Instant::from_millis(1000 * number as u64);
         let server = |port| Address::Tcp { host: "redis".to_owned(), port };
         let named = |port| PollResult::Named {
-            vote: Vote { server: server(port), epoch: port.into(), run_id: None, replicas: 0 },
+            vote: Vote { server: server(port), epoch: port.into(), run_id: None, replicas: None },
             is_same_connection: false,
         };
         // Sentinel N votes in second N, and only the last one names the old server. A tie needs no further lapse.
@@ -408,7 +408,7 @@ mod tests {
         let mut votes = Votes::new(3);
         for (sentinel, port) in [1, 2, 2].into_iter().enumerate() {
             let vote = Vote {
-                replicas: 0,
+                replicas: None,
                 server: Address::Tcp { host: "redis".to_owned(), port },
                 epoch: port.into(),
                 run_id: None,

@@ -461,9 +461,9 @@ impl Election {
 
     fn log_parked_lease(&self, remaining: Duration) {
         let message = format!(
-            "Redis may have lost a lease whose holder still leads, so no other instance can take over for {remaining:?}; a \
-             restart, a failover, a flush or an eviction can cause that, and can lose other data too, such as tasks; after one \
-             of those, or on a new server, a new group looks the same"
+            "the server is new, or Redis may have lost a lease whose holder still leads, so no other instance can take \
+             over for {remaining:.1?}; a restart, a failover, a flush or an eviction can lose other data too, such as \
+             tasks; only on a test server, ?ephemeral=true in the URL avoids the wait"
         );
         self.handle.log_counted(Topic::LeaseParked, &message);
     }

@@ -1,5 +1,5 @@
--- Records that a quorum of replicas has acknowledged a write in a new data set, and parks the lease from now on. Until now,
--- they could still acknowledge a lease in an earlier data set.
+-- Records that a quorum of replicas has acknowledged a write in a new data set, and parks the lease from now
+-- on. Until now, they could still acknowledge a lease in an earlier data set.
 -- KEYS: lease, term.
 -- ARGV: that data set, the configured number of replicas.
 -- Returns 'recorded', or 'ghost' if the data set has changed again or is recorded already.

@@ -1,8 +1,8 @@
 -- Sets the lease's expiry again, if this id holds the lease with this token. Never creates a lease.
 -- KEYS: lease, term.
 -- ARGV: id, token, ttl (ms); in strict mode also the longest ttl (ms) and the number of replicas.
--- Returns 'renewed' or 'resign', the time that was left (ms), and what `describe_data_set` returns; 'vacant'; or what
--- includes/held.lua returns.
+-- Returns 'renewed' or 'resign', the time that was left (ms), and what `describe_data_set` returns; 'vacant';
+-- or what includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"

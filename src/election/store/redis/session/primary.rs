@@ -1,15 +1,34 @@
-//! Gets the proof that a lease's server is the primary, from the Sentinels or else from the replicas. `store/primary.rs` has the rule.
+//! Gets the proof that a lease's server is the primary, from the Sentinels or else from the replicas.
+//! `store/primary.rs` has the rule.
+
+use std::time::Duration;
 
 use super::RedisSession;
+use super::follow_ups::{Acknowledgements, replica_count, wait_command};
 use crate::base::Instant;
 use crate::base::log::{self, WarnOnce};
-use crate::election::model::{Answer, LeaseOperation};
+use crate::election::model::{Answer, Group, LeaseOperation};
+use crate::election::store::evaluation::{Evaluation, ReplicaWait};
 use crate::election::store::primary::{evaluate_proof, needs_proof_since};
-use crate::election::store::strict::{Evaluation, ReplicaWait};
-use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome, SentinelProof};
+use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome, Request, SentinelProof};
 
 impl RedisSession {
-    /// Lets the wins and renewals of a batch that began at `began_at` fail, unless its server proves to be the primary.
+    /// Fails if a win could get no proof now. Such a win would keep the lease from instances that can lead, and
+    /// readers would take it for a term. This sends nothing while most Sentinels answer.
+    pub(crate) fn expect_proof(
+        &mut self,
+        group: &Group,
+        ttl: Duration,
+        deadline: &Deadline,
+    ) -> Result<(), CallError> {
+        let Some(replicas) = self.connection.replicas_for_proof() else { return Ok(()) };
+        let request = Request::one(group.lease(), &wait_command(ReplicaWait::new(replicas, ttl)));
+        let reply = self.connection.call(&request, deadline).pop();
+        judge_replicas(group, replicas, reply.map(replica_count))
+            .map_err(|error| error.with_outcome(Outcome::NotSent))
+    }
+
+    /// Lets the wins and renewals of a batch fail, unless its server proves to be the primary.
     pub(super) fn require_primary(
         &mut self,
         batch: &[LeaseOperation],
@@ -24,12 +43,19 @@ impl RedisSession {
         });
         let Some(since) = needs.max() else { return results };
 
-        // The rest of the time is for the replicas, and for withdrawing a win.
+        // Sentinels that hang must leave time for the replicas. Distant ones may still answer after that.
         let proof = match self.connection.ask_sentinels(since, &deadline.share(2)) {
             SentinelProof::NotNeeded => return results,
             SentinelProof::NamedAt(at) => Ok(at),
             SentinelProof::Missing { replicas } => {
-                self.prove_by_replicas(batch, replicas, route, deadline).map(|()| now)
+                let ttl = batch.iter().map(|operation| operation.ttl).max().unwrap_or_default();
+                let acknowledged = self.wait_again(batch, ReplicaWait::new(replicas, ttl), route, deadline);
+                judge_replicas(&batch[0].group, replicas, acknowledged).map(|()| now).or_else(|error| {
+                    match self.connection.ask_sentinels(since, &deadline.share(2)) {
+                        SentinelProof::NamedAt(at) => Ok(at),
+                        _ => Err(error),
+                    }
+                })
             }
         };
 
@@ -41,37 +67,36 @@ impl RedisSession {
         self.send_follow_ups(&mut evaluations, route, deadline);
         evaluations.into_iter().map(|evaluation| evaluation.result).collect()
     }
+}
 
-    /// Fails unless this many replicas acknowledge the batch. If the server refuses to say, the lease counts without a proof, because
-    /// an outage of the Sentinels would otherwise cost a healthy group its leader.
-    fn prove_by_replicas(
-        &mut self,
-        batch: &[LeaseOperation],
-        replicas: u32,
-        route: &mut CallRoute,
-        deadline: &Deadline,
-    ) -> Result<(), CallError> {
-        static REPORTED: WarnOnce = WarnOnce::new();
-        let ttl = batch.iter().map(|operation| operation.ttl).max().unwrap_or_default();
-        let group = batch[0].group.name();
-        let cause = match self.wait_again(batch, ReplicaWait::new(replicas, ttl), route, deadline) {
-            Some(Ok(count)) if count >= replicas => return Ok(()),
-            Some(Ok(count)) => format!("only {count} of its {replicas} replicas have acknowledged the lease"),
-            Some(Err(error)) if error.is_refused_for_good() => {
-                if REPORTED.is_first(group) {
-                    log::warn!(
-                        "group {group:?}: too few Sentinels name this server as the primary, and its replicas cannot be asked \
-                         ({error}), so a failover could give two leaders; give the Redis user +wait"
-                    );
-                }
-                return Ok(());
+/// Fails unless the `needed` replicas have acknowledged. If the server refuses to say, the lease counts without a
+/// proof, because an outage of the Sentinels would otherwise cost a healthy group its leader.
+fn judge_replicas(
+    group: &Group,
+    needed: u32,
+    acknowledged: Option<Acknowledgements>,
+) -> Result<(), CallError> {
+    static REPORTED: WarnOnce = WarnOnce::new();
+    let group = group.name();
+    let cause = match acknowledged {
+        _ if needed == 0 => return Ok(()),
+        Some(Ok(count)) if count >= needed => return Ok(()),
+        Some(Ok(0)) => "no replica has answered".to_owned(),
+        Some(Ok(count)) => format!("only {count} of its {needed} replicas have answered"),
+        Some(Err(error)) if error.is_refused_for_good() => {
+            if REPORTED.is_first(group) {
+                log::warn!(
+                    "group {group:?}: too few Sentinels name this server as the primary, and its replicas cannot be \
+                     asked ({error}), so a failover could give two leaders; give the Redis user +wait"
+                );
             }
-            Some(Err(error)) => format!("its replicas could not be asked: {error}"),
-            None => "the connection to it was closed".to_owned(),
-        };
-        let message = format!(
-            "the server may no longer be the primary: too few Sentinels have named it just now, and {cause}"
-        );
-        Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, message))
-    }
+            return Ok(());
+        }
+        Some(Err(error)) => format!("its replicas could not be asked: {error}"),
+        None => "the connection to it was closed".to_owned(),
+    };
+    let message = format!(
+        "the server may no longer be the primary: too few Sentinels have named it just now, and {cause}"
+    );
+    Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, message))
 }

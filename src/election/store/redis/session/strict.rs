@@ -4,17 +4,15 @@
 //! restarts, failovers or full syncs. In a new data set the lease is *parked*: nobody can win it until any lost lease
 //! has expired. The *quorum* is the number of replicas that must acknowledge a write, and `WAIT` counts them.
 
-use redis::{Cmd, Value, cmd};
+use redis::{Value, cmd};
 
+use super::follow_ups::{Acknowledgements, replica_count, wait_command};
 use super::{RedisSession, Replies};
-use crate::base::{Instant, log, millis};
+use crate::base::{Instant, log};
 use crate::election::model::{Answer, DataSetId, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
-use crate::election::store::redis::codec::command;
-use crate::election::store::strict::{Evaluation, ReplicaWait, after_follow_up, evaluate};
-use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome, Reply, Request};
-
-/// How many replicas have acknowledged a batch, or why that is unknown.
-type Acknowledgements = Result<u32, CallError>;
+use crate::election::store::evaluation::{Evaluation, ReplicaWait};
+use crate::election::store::strict::evaluate;
+use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome};
 
 /// What a session remembers for strict mode between calls.
 #[derive(Debug, Default)]
@@ -50,28 +48,15 @@ impl RedisSession {
         }
 
         let mut evaluations = self.confirm_and_evaluate(batch, replies, &acknowledged, &mut route, deadline);
+        for follow_up in evaluations.iter().filter_map(|evaluation| evaluation.follow_up.as_ref()) {
+            self.strict.warn_if_parked_again(follow_up);
+        }
         self.send_follow_ups(&mut evaluations, &mut route, deadline);
         // A primary that was replaced has too few replicas. A new connection checks whether it is still the primary.
         if !has_quorum {
             self.connection.disconnect();
         }
         (evaluations.into_iter().map(|evaluation| evaluation.result).collect(), route)
-    }
-
-    /// Sends a `WAIT` for a batch that was executed, which must not be empty.
-    ///
-    /// `WAIT` covers only the writes of its own connection. So this returns `None` unless one connection has carried
-    /// the whole batch and is still open.
-    pub(super) fn wait_again(
-        &mut self,
-        batch: &[LeaseOperation],
-        wait: ReplicaWait,
-        route: &mut CallRoute,
-        deadline: &Deadline,
-    ) -> Option<Acknowledgements> {
-        self.connection
-            .ask_again(route, batch[0].group.lease(), &wait_command(wait), deadline)
-            .map(replica_count)
     }
 
     /// Decides each operation's result and follow-up. If replicas have acknowledged any wins, it first confirms those
@@ -132,50 +117,6 @@ impl RedisSession {
         let stats = self.connection.ask_again(route, term_keys[0], &confirm, deadline).transpose()?;
         check_no_full_sync(data_set, stats)
     }
-
-    /// Sends the follow-ups, which withdraw an unproven win, confirm a new data set, or stop counting
-    /// a removed replica. Their replies update the results: after a withdrawal, say, the outcome is no longer unknown.
-    pub(super) fn send_follow_ups(
-        &mut self,
-        evaluations: &mut [Evaluation],
-        route: &mut CallRoute,
-        deadline: &Deadline,
-    ) {
-        let mut follow_ups = Vec::new();
-        let mut results = Vec::new();
-        for evaluation in evaluations {
-            if let Some(follow_up) = evaluation.follow_up.take() {
-                self.strict.warn_if_parked_again(&follow_up);
-                follow_ups.push(follow_up);
-                results.push(&mut evaluation.result);
-            }
-        }
-
-        let Some(replies) = self.call_on_same_connection(&follow_ups, route, deadline) else { return };
-        for (result, reply) in results.into_iter().zip(replies) {
-            // An unsent follow-up has changed nothing on the server, so the first result still holds.
-            let is_unsent = reply.as_ref().is_err_and(|error| error.outcome() == Outcome::NotSent);
-            if !is_unsent {
-                *result = after_follow_up(result.clone(), reply);
-            }
-        }
-    }
-
-    /// Calls the scripts over the last call's connection, since a new one could reach another server.
-    /// `None` if that connection is closed, or the batch is empty.
-    fn call_on_same_connection(
-        &mut self,
-        batch: &[LeaseOperation],
-        route: &mut CallRoute,
-        deadline: &Deadline,
-    ) -> Option<Replies> {
-        let mut request = Request::about(batch.first()?.group.lease()).in_any_order();
-        for operation in batch {
-            request.add(&command(operation));
-        }
-        let replies = self.connection.call_again(route, &request, deadline)?;
-        Some(self.read_replies(batch, replies))
-    }
 }
 
 impl StrictMode {
@@ -230,16 +171,4 @@ fn is_replicated_win(operation: &LeaseOperation, reply: &ScriptReply, acknowledg
 /// Whether as many replicas have acknowledged as this wait asks for.
 fn reaches(acknowledged: &Acknowledgements, wait: ReplicaWait) -> bool {
     acknowledged.as_ref().is_ok_and(|count| *count >= wait.replicas)
-}
-
-fn wait_command(wait: ReplicaWait) -> Cmd {
-    cmd("WAIT").arg(wait.replicas).arg(millis(wait.limit)).take()
-}
-
-/// Reads the reply to `WAIT`: how many replicas have acknowledged the request.
-fn replica_count(reply: Reply) -> Acknowledgements {
-    match reply? {
-        Value::Int(count) => Ok(u32::try_from(count).unwrap_or(0)),
-        _ => Ok(0),
-    }
 }

@@ -30,7 +30,8 @@ local function record_strict_win(term_key, caller, token, data_set_id)
   if caller.replicas > 0 then redis.call('HSET', term_key, 'unconfirmed', token) end
 end
 
--- Returns the script's reply if the lease is parked, and otherwise nothing. `data_set` comes from `check_replicas`.
+-- Returns the script's reply if the lease is parked, and otherwise nothing. `data_set` comes from
+-- `check_replicas`.
 local function wait_if_parked(term_key, caller, term, data_set)
   local last, now = term.last, term.now_ms
   -- Only the holder itself knows that it no longer leads.

@@ -2,7 +2,8 @@
 --#include "../../../../../lua/time.lua"
 
 -- Raises the recorded count to the attached replicas, and records since when one is missing.
--- Returns the count, if one is recorded, and since when (ms) a replica is missing, if that is at least the longest ttl ago.
+-- Returns the count, if one is recorded, and since when (ms) a replica is missing, if that is at least the
+-- longest ttl ago.
 local function count_replicas(term_key, attached, configured, longest)
   local term = redis.call('HMGET', term_key, 'counted', 'missing')
   local counted, missing = tonumber(term[1]), tonumber(term[2])

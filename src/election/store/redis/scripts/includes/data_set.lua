@@ -24,8 +24,8 @@ local function read_data_set(replicas)
   return id .. (syncs or ''), count
 end
 
--- Returns the last data set in which a quorum has acknowledged a write. confirm_data_set.lua records it, and the next win
--- moves it to the term's own fields.
+-- Returns the last data set in which a quorum has acknowledged a write. confirm_data_set.lua records it, and
+-- the next win moves it to the term's own fields.
 local function recorded_data_set(term_key)
   local acknowledged, id, syncs = unpack(redis.call('HMGET', term_key, 'acknowledged', 'lineage', 'syncs'))
   return acknowledged or id and id .. (syncs or '')

@@ -1,6 +1,7 @@
 -- Says who holds the lease.
 
--- Marks an id in the term key as one that has not led with the recorded token. A lease with such a value is *parked*.
+-- Marks an id in the term key as one that has not led with the recorded token. A lease with such a value is
+-- *parked*.
 local function parked_by(id) return 'hold/' .. id end
 
 -- Whether this value has that mark, so that it names no leader.

@@ -15,7 +15,8 @@ local function record_lease(term_key, caller, now)
   record_server(term_key)
 end
 
--- Whether the server may have deleted a key without an expiry on its own, or with all the others. It does not say when.
+-- Whether the server may have deleted a key without an expiry on its own, or with all the others. It does not
+-- say when.
 local function has_dropped_keys()
   local calls = read_info('commandstats')
   for _, command in ipairs({'flushall', 'flushdb', 'swapdb'}) do

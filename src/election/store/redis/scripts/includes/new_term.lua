@@ -39,7 +39,7 @@ end
 -- Returns the fields that describe the latest term.
 local function read_last_term(term_key)
   return read_fields(term_key, {'token', 'holder', 'since', 'ttl', 'attempt', 'terms', 'runs', 'ranked', 'unstable', 'floor',
-    'until', 'lost_at', 'lineage', 'replicas', 'longest'})
+    'until', 'lost_at', 'acknowledged', 'lineage', 'replicas', 'longest'})
 end
 
 -- Returns the term that the caller would begin, or nil and the script's reply if it cannot begin one. Writes nothing.
@@ -74,12 +74,12 @@ local function remove_standby(term_key, caller, now)
   return count - 1
 end
 
--- Records the settings of a *strict* leader, which also needs a quorum of replicas. Any other leader deletes the fields of strict
--- mode, so that the next strict instance waits for the longest ttl before it leads.
+-- Records the settings of a *strict* leader, which also needs a quorum of replicas. Any other leader deletes
+-- the fields of strict mode, so that the next strict instance waits for the longest ttl before it leads.
 local function write_strictness(term_key, caller, last)
   if caller.replicas then
     redis.call('HSET', term_key, 'replicas', caller.replicas, 'longest', digits(caller.longest))
-  elseif last.lineage or last.replicas or last.longest then
+  elseif last.acknowledged or last.lineage or last.replicas or last.longest then
     redis.call('HDEL', term_key, 'acknowledged', 'lineage', 'syncs', 'replicas', 'longest')
   end
 end

@@ -1,9 +1,9 @@
 -- For how long a free lease is parked. loss.lua has the rules, and describes the fields.
 --#include "term_key.lua"
 
--- Returns for how many more ms an earlier lease may be valid, and the longest ttl that it can have. A time of zero or less means
--- that none is. `last` has the term key's fields, `ends_at` is when its lease ends, and `known_ttl` is the longest ttl that the
--- caller knows of.
+-- Returns for how many more ms an earlier lease may be valid, and the longest ttl that it can have. A time of
+-- zero or less means that none is. `last` has the term key's fields, `ends_at` is when its lease ends, and
+-- `known_ttl` is the longest ttl that the caller knows of.
 local function time_parked(last, ends_at, known_ttl, now)
   local longest_ttl = math.max(known_ttl, tonumber(last.ttl) or 0, tonumber(last.longest) or 0)
   local lost_at = tonumber(last.lost_at)
@@ -11,7 +11,8 @@ local function time_parked(last, ends_at, known_ttl, now)
   return math.floor(math.min(ends_at - now, longest_ttl)), longest_ttl
 end
 
--- Returns the same time for a reader, or nil if the lease is not parked. A user without the right to TIME cannot tell.
+-- Returns the same time for a reader, or nil if the lease is not parked. A user without the right to TIME
+-- cannot tell.
 local function read_time_parked(term_key)
   local time = redis.pcall('TIME')
   if time.err then return end
