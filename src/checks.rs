@@ -334,7 +334,7 @@ fn proof_findings(store: &RedisStore, probe: &mut Probe, group: &Group, deadline
         findings.push(Finding::good("sentinels", &text));
     }
     if let Err(error) = probe.expect_proof(group, deadline) {
-        let advice = "restore most of the Sentinels, or all replicas";
+        let advice = "restore most of the Sentinels";
         findings.push(Finding::problem("primary", format!("nobody can lead: {error}"), advice));
     }
     findings

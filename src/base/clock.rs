@@ -85,7 +85,6 @@ impl Instant {
     }
 
     /// The instant this much earlier, or the clock's origin.
-    #[cfg(any(test, feature = "cli"))]
     pub(crate) fn saturating_sub(self, duration: Duration) -> Self {
         Self(self.0.saturating_sub(duration))
     }

@@ -398,7 +398,7 @@ impl Bug {
             }
             (Self::NewServerTrusted, _) => server.keys.server = Some(server.id.clone()),
             (Self::YoungServerTrusted, _) if server.keys.server.is_none() => {
-                server.age = ServerAge::Fixed(Duration::MAX)
+                server.age = ServerAge::Fixed(Duration::MAX);
             }
             (Self::FlushIgnored, _) => server.has_dropped_keys = false,
             (Self::EarlyLossIsAWin, LeaseScript::Acquire { .. }) if lease.is_none() => {

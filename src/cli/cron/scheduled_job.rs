@@ -27,8 +27,6 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const QUIET_CALLS: u32 = 2;
 /// If the restart of a term takes longer than this, it was a time without a leader.
 const LONGEST_RESTART: Duration = Duration::from_secs(5);
-/// A first term that begins within this time has not waited for anything.
-const LONGEST_START: Duration = Duration::from_secs(2);
 
 /// Whether the log has said that jobs are waiting for Redis, and not yet that it is back. All jobs share one connection.
 static IS_WAITING: AtomicBool = AtomicBool::new(false);
@@ -44,7 +42,6 @@ pub(crate) struct ScheduledJob {
     /// The start of its messages.
     prefix: String,
     ttl: Duration,
-    created_at: Instant,
     /// The token of this machine's latest term.
     token: u64,
     /// When this machine ended that term only to get a new token.
@@ -72,7 +69,6 @@ impl ScheduledJob {
             abandoned: None,
             prefix,
             ttl,
-            created_at: Instant::now(),
             token: 0,
             restarted_at: None,
             failed_calls: None,
@@ -87,11 +83,6 @@ impl ScheduledJob {
     pub(crate) fn plan(&mut self, leadership: &Leadership) -> NextStep {
         // Each term has its own token, so this is the first call of a new term.
         if self.token != leadership.token() {
-            let waited = self.created_at.elapsed();
-            if self.token == 0 && waited > LONGEST_START {
-                // No lease is parked for longer.
-                self.planner.waited(waited.min(self.ttl + LONGEST_START));
-            }
             self.token = leadership.token();
             self.failed_calls = None;
             self.lockout.reset();
@@ -99,6 +90,7 @@ impl ScheduledJob {
                 Some(at) if at.elapsed() < LONGEST_RESTART => self.planner.restarted(),
                 _ => self.planner.promoted(),
             }
+            self.planner.note_parking(leadership.take_parking());
         }
 
         let step = self.read_and_decide();

@@ -130,6 +130,8 @@ pub(super) struct ElectorState {
     /// Until when the lease keeps other instances from leading, less the safety margin.
     lease_until: Option<Instant>,
     lease_use: LeaseUse,
+    /// When this instance last began to wait for a parked lease.
+    parked_since: Option<Instant>,
     pub(super) term: Option<ProvenTerm>,
     /// How the elector ended, if it has.
     pub(super) outcome: Option<Result<(), Error>>,
@@ -332,6 +334,10 @@ impl SharedState {
     /// What this instance's elections share. `None` for a term that was made for a test.
     pub(super) fn common(&self) -> Option<&CommonState> {
         self.link.as_ref().map(|link| &*link.common)
+    }
+
+    pub(crate) fn note_parking(&self) {
+        self.lock().parked_since = Some(Instant::now());
     }
 
     pub(crate) fn is_leader(&self) -> bool {
@@ -681,6 +687,14 @@ impl SharedState {
     pub(super) fn lock(&self) -> MutexGuard<'_, ElectorState> {
         // Nothing panics under this lock, so a poisoned one holds consistent data.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Leadership {
+    /// How long ago this instance began to wait for a parked lease, if it has since the last call.
+    #[cfg(feature = "cli")]
+    pub(crate) fn take_parking(&self) -> Option<Duration> {
+        self.shared.lock().parked_since.take().map(Instant::elapsed)
     }
 }
 

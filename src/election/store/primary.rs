@@ -29,9 +29,14 @@ pub(crate) fn needs_proof_since(
 ) -> Option<Instant> {
     match answer {
         Answer::Won { .. } => Some(answered_at),
-        Answer::Renewed { .. } => Some(sent_at.saturating_sub(ttl / PROOF_AGE_PART)),
+        Answer::Renewed { .. } => Some(oldest_proof(ttl, sent_at)),
         _ => None,
     }
+}
+
+/// The earliest proof that will do for a renewal.
+pub(crate) fn oldest_proof(ttl: Duration, sent_at: Instant) -> Instant {
+    sent_at.saturating_sub(ttl / PROOF_AGE_PART)
 }
 
 /// Decides what becomes of an answer. `proof` is when its server was the primary, or why that is unknown.

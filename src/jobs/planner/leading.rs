@@ -36,14 +36,14 @@ pub(crate) struct HandOver {
 }
 
 impl Planner {
-    /// This machine has waited for its first term, as for a parked lease. A new schedule must not lose that time.
-    pub(crate) fn waited(&mut self, duration: Duration) {
-        self.memory.first_wait = duration;
-    }
-
     /// A term of this machine has begun.
     pub(crate) fn promoted(&mut self) {
         self.term = TermState::default();
+    }
+
+    /// The lease was parked for this long before the present term, if at all.
+    pub(crate) fn note_parking(&mut self, parked_for: Option<Duration>) {
+        self.term.parked_for = parked_for;
     }
 
     /// This machine has ended its term only to get a new token, and leads again. It has missed no due time in between.
@@ -146,7 +146,7 @@ impl Planner {
 
     /// Returns the progress in the record. If Redis has lost that, this machine writes back what it knows.
     fn restore_progress(&mut self, record: &GroupStatus, effects: &mut Effects) -> DueProgress {
-        let known = *self.memory.progress.get_or_insert_with(|| record.into());
+        let mut known = *self.memory.progress.get_or_insert_with(|| record.into());
 
         let is_lost = is_blank(record) || known.is_ahead_of(record);
         if is_lost && let Some(done_until) = known.done_until {
@@ -159,13 +159,16 @@ impl Planner {
             ));
         }
 
-        let first_wait = mem::take(&mut self.memory.first_wait);
-        if !first_wait.is_zero() {
-            self.memory.begins_at = record.now.checked_sub(first_wait);
+        if let Some(parked_for) = self.term.parked_for.take()
+            && known.done_until.is_none()
+            && let Some(begins_at) = record.now.checked_sub(parked_for)
+        {
+            effects.writes.push(Write::Progress(self.mark_done(begins_at)));
+            known.done_until = Some(begins_at);
         }
+
         DueProgress {
             now: record.now,
-            done_until: known.done_until.or(self.memory.begins_at),
             resumed_at: self.memory.pause.resumed_at,
             listed_at: self.definition.listing.since,
             ..known

@@ -65,10 +65,6 @@ pub(crate) struct Planner {
 pub(super) struct Memory {
     /// As this machine last knew them, in case Redis loses the record.
     pub(super) progress: Option<DueProgress>,
-    /// How long this machine has waited for its first term. A new schedule begins that much earlier, at
-    /// `begins_at`.
-    pub(super) first_wait: Duration,
-    pub(super) begins_at: Option<SystemTime>,
     pub(super) pause: Pause,
     /// The last run, if its result has not reached Redis.
     pub(super) unrecorded: Option<LateResult>,
@@ -90,6 +86,8 @@ pub(super) struct Memory {
 pub(super) struct TermState {
     /// Since when this instance has been free to start a run. Earlier due times were missed.
     pub(super) idle_since: Option<SystemTime>,
+    /// For how long the lease was parked before this term. A new schedule begins that much earlier.
+    pub(super) parked_for: Option<Duration>,
     /// A run has failed, and the next one may succeed on another machine.
     pub(super) has_failed: bool,
     /// When the first of the runs began that have failed in a row.

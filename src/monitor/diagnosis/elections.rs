@@ -127,7 +127,7 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
     let is_idle = |queue: &QueueSnapshot| queue.unfinished() == 0 && !queue.details.has_active_schedule();
     let is_scaled_to_zero = status.kind == Some(GroupKind::Queue)
         && group.queues.values().all(|queue| queue.as_ref().is_ok_and(is_idle));
-    // That ends within a ttl, and its leader may still be working. In strict mode it can last.
+    // Its leader may still be working, and it ends within a ttl of the last loss. In strict mode it can last.
     let is_parked = status.lease.remaining.is_some() && !status.is_strict;
     if status.lease.leader.is_some() || is_parked || is_between_runs || is_scaled_to_zero {
         return None;

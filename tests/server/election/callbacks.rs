@@ -13,9 +13,7 @@ use harness::electors::{
 use harness::leaks::{GROWTH_BOUND_KB, expect_growth_below};
 use harness::procfs::memory_kb;
 use harness::{CAP, Proxy, Server, eventually, in_own_process, rounds, unique_group, wait_until};
-use taskrunner::election::{
-    Builder, Elector, ErrorKind, Event, Inspection, Reason, RenewErrorPolicy, inspect,
-};
+use taskrunner::election::{Builder, Elector, Event, Inspection, Reason, RenewErrorPolicy, inspect};
 
 #[test]
 #[cfg(target_os = "linux")]

@@ -143,7 +143,7 @@ fn a_command_that_may_give_up_waits_out_a_new_server() {
 fn a_new_schedule_keeps_the_due_times_that_pass_while_the_lease_is_parked() {
     let server = Server::start();
     let mut command =
-        taskrunner(&["run", "--group=job", "--ttl=5s", "--every=1s", "--missed=all", "--", "true"]);
+        taskrunner(&["run", "--group=job", "--ttl=4s", "--every=1s", "--missed=all", "--", "true"]);
     let _process = Process::capture(command.env("REDIS_URL", server.plain_url()));
     let (term, run) = eventually(CAP, || {
         let history = history(&server.url(), "job").expect("an answer");

@@ -14,12 +14,24 @@ const WAIT: Duration = Duration::from_millis(20);
 
 #[test]
 fn a_restart_without_persistence_never_has_two_leaders() {
-    lose("a restart without persistence", Server::restart);
+    lose("a restart without persistence", 100, Server::restart);
 }
 
 #[test]
 fn flushall_never_has_two_leaders() {
-    lose("FLUSHALL", |server| _ = server.command(&["FLUSHALL"]));
+    lose("FLUSHALL", 100, |server| _ = server.command(&["FLUSHALL"]));
+}
+
+/// An hour has 720 ttls of the default length. Every other eviction takes the record too.
+#[test]
+fn evictions_never_have_two_leaders() {
+    lose("an eviction", 720, |server| {
+        let was_volatile = server.command(&["INFO", "memory"]).text().contains("policy:volatile");
+        let policy = if was_volatile { "allkeys-lru" } else { "volatile-lru" };
+        for setting in [["maxmemory-policy", policy], ["maxmemory", "1"], ["maxmemory", "0"]] {
+            server.command(&[&["CONFIG", "SET"][..], &setting].concat());
+        }
+    });
 }
 
 /// The worst case is a restart right after a win or a renewal. The time counts from the server's return, which is before
@@ -62,7 +74,7 @@ fn the_lease_is_back_within(bound: Duration, ttl: Duration, what: &str, lose: fn
     eprintln!("{what}, ttl {ttl:?}: the lease was back {}", figures(&took_us));
 }
 
-fn lose(what: &str, lose: fn(&mut Server)) {
+fn lose(what: &str, count: u32, lose: fn(&mut Server)) {
     without_and_with_strict(0, |strict| {
         let mut server = Server::start();
         let mut candidates = Candidates::new("data-loss", TTL, WAIT, strict);
@@ -70,7 +82,7 @@ fn lose(what: &str, lose: fn(&mut Server)) {
             candidates.add(name, &server.plain_url());
         }
         let (key, mut taken_us, mut kept) = (candidates.key(), Vec::new(), 0);
-        for _ in 0..rounds(100, 2) {
+        for _ in 0..rounds(count, 2) {
             let old = candidates.leader();
             candidates.wait_for_some_moment();
             lose(&mut server);

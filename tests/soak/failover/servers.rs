@@ -124,6 +124,7 @@ impl Rig {
     }
 }
 
+/// `FAILOVER_ROUNDS` sets the number of failovers.
 fn fail_over(start: fn() -> Rig, fault: Fault) {
     let mut rig = start();
     rig.wait_until_whole();

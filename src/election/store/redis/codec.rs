@@ -14,8 +14,12 @@ use crate::election::model::{
     Answer, CountedReplicas, DataSetId, FollowUpScript, Group, HeldLease, InstanceId, JobAnswer, JobScript,
     LeaseOperation, LeaseScript, ScriptReply, Strictness, holder_text, parse_token,
 };
+use crate::election::store::evaluation::ReplicaWait;
 use crate::election::store::standbys::{StandbyEntry, slot_fields};
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
+
+/// How many replicas have acknowledged a batch, or why that is unknown.
+pub(super) type Acknowledgements = Result<u32, CallError>;
 
 #[cfg(test)]
 thread_local! {
@@ -366,6 +370,18 @@ fn parse_counted(items: &[Value]) -> Option<CountedReplicas> {
         _ => return None,
     };
     Some(CountedReplicas { replicas: u32::try_from(*replicas).ok()?, missing_since })
+}
+
+pub(super) fn wait_command(wait: ReplicaWait) -> Cmd {
+    redis::cmd("WAIT").arg(wait.replicas).arg(millis(wait.limit)).take()
+}
+
+/// Reads the reply to `WAIT`: how many replicas have acknowledged the request.
+pub(super) fn replica_count(reply: Reply) -> Acknowledgements {
+    match reply? {
+        Value::Int(count) => Ok(u32::try_from(count).unwrap_or(0)),
+        _ => Ok(0),
+    }
 }
 
 pub(super) fn text(value: &Value) -> Option<&str> {

@@ -72,6 +72,7 @@ impl RedisSession {
         deadline: &Deadline,
     ) -> Vec<Result<Answer, CallError>> {
         let began_at = Instant::now();
+        self.prepare_proof(batch, began_at, deadline);
         let (mut results, mut route) = if batch.iter().all(|operation| operation.strict.is_none()) {
             let replica_wait = None;
             let (replies, _, route) = self.exchange(batch, replica_wait, deadline);

@@ -45,13 +45,10 @@ pub(in crate::redis) fn judge(namings: &[Option<Naming>], server: &Address, sinc
     times.sort_unstable();
     match times.into_iter().nth_back(needed(namings.len()) - 1) {
         Some(at) if at >= since => SentinelProof::NamedAt(at),
-        named_at => {
-            let listed = of_server().filter_map(|naming| naming.vote.replicas).max();
-            // A stale Sentinel whose old primary has returned lists no replica either, so that counts only
-            // from a majority.
-            let fewest = u32::from(named_at.is_none());
-            SentinelProof::Missing { replicas: listed.unwrap_or(1).max(fewest) }
-        }
+        // A list without replicas proves nothing, since one may have joined, or the Sentinel may be a stale one.
+        _ => SentinelProof::Missing {
+            replicas: of_server().filter_map(|it| it.vote.replicas).fold(1, u32::max),
+        },
     }
 }
 
@@ -80,8 +77,7 @@ mod tests {
             ("old answers", vec![named("a", 30, 1), named("a", 9, 2), None], Missing { replicas: 2 }),
             ("a minority", vec![named("a", 30, 1), named("b", 30, 2), None], Missing { replicas: 1 }),
             ("half", vec![named("a", 30, 2), named("a", 30, 2), None, None], Missing { replicas: 2 }),
-            ("no replica", vec![named("a", 9, 0), named("a", 9, 0), None], Missing { replicas: 0 }),
-            ("no replica, says a minority", vec![named("a", 30, 0), None, None], Missing { replicas: 1 }),
+            ("no replica", vec![named("a", 9, 0), named("a", 9, 0), None], Missing { replicas: 1 }),
         ] {
             assert_eq!(judge(&namings, &server("a"), at(10)), expected, "{case}");
         }

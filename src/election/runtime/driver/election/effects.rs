@@ -82,7 +82,10 @@ impl Election {
                     self.shared.note_restore();
                     self.log_restored_lease();
                 }
-                Effect::LeaseParked { remaining } => self.log_parked_lease(remaining),
+                Effect::LeaseParked { remaining } => {
+                    self.shared.note_parking();
+                    self.log_parked_lease(remaining);
+                }
                 Effect::LeaderBelowFloor { token, floor } => self.log_leader_below_floor(token, floor),
                 Effect::TokenFarAhead { token, by } => self.log_token_far_ahead(token, by),
             }

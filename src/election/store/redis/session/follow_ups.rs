@@ -1,16 +1,10 @@
 //! What a session sends after a batch, over the same connection: a wait for replicas, and follow-ups.
 
-use redis::{Cmd, Value, cmd};
-
 use super::{RedisSession, Replies};
-use crate::base::millis;
 use crate::election::model::LeaseOperation;
 use crate::election::store::evaluation::{Evaluation, ReplicaWait, after_follow_up};
-use crate::election::store::redis::codec::command;
-use crate::redis::{CallError, CallRoute, Deadline, Outcome, Reply, Request};
-
-/// How many replicas have acknowledged a batch, or why that is unknown.
-pub(super) type Acknowledgements = Result<u32, CallError>;
+use crate::election::store::redis::codec::{Acknowledgements, command, replica_count, wait_command};
+use crate::redis::{CallRoute, Deadline, Outcome, Request};
 
 impl RedisSession {
     /// Sends a `WAIT` for a batch that was executed, which must not be empty.
@@ -71,17 +65,5 @@ impl RedisSession {
         }
         let replies = self.connection.call_again(route, &request, deadline)?;
         Some(self.read_replies(batch, replies))
-    }
-}
-
-pub(super) fn wait_command(wait: ReplicaWait) -> Cmd {
-    cmd("WAIT").arg(wait.replicas).arg(millis(wait.limit)).take()
-}
-
-/// Reads the reply to `WAIT`: how many replicas have acknowledged the request.
-pub(super) fn replica_count(reply: Reply) -> Acknowledgements {
-    match reply? {
-        Value::Int(count) => Ok(u32::try_from(count).unwrap_or(0)),
-        _ => Ok(0),
     }
 }

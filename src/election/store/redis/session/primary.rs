@@ -4,12 +4,12 @@
 use std::time::Duration;
 
 use super::RedisSession;
-use super::follow_ups::{Acknowledgements, replica_count, wait_command};
 use crate::base::Instant;
 use crate::base::log::{self, WarnOnce};
-use crate::election::model::{Answer, Group, LeaseOperation};
+use crate::election::model::{Answer, Group, LeaseOperation, LeaseScript};
 use crate::election::store::evaluation::{Evaluation, ReplicaWait};
-use crate::election::store::primary::{evaluate_proof, needs_proof_since};
+use crate::election::store::primary::{evaluate_proof, needs_proof_since, oldest_proof};
+use crate::election::store::redis::codec::{Acknowledgements, replica_count, wait_command};
 use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome, Request, SentinelProof};
 
 impl RedisSession {
@@ -26,6 +26,13 @@ impl RedisSession {
         let reply = self.connection.call(&request, deadline).pop();
         judge_replicas(group, replicas, reply.map(replica_count))
             .map_err(|error| error.with_outcome(Outcome::NotSent))
+    }
+
+    /// Asks the Sentinels before a renewal if their last answers are too old, so that both round trips overlap.
+    pub(super) fn prepare_proof(&self, batch: &[LeaseOperation], now: Instant, deadline: &Deadline) {
+        if let Some(renewal) = batch.iter().find(|it| matches!(it.script, LeaseScript::Renew { .. })) {
+            self.connection.ask_sentinels(oldest_proof(renewal.ttl, now), &deadline.at_most(Duration::ZERO));
+        }
     }
 
     /// Lets the wins and renewals of a batch fail, unless its server proves to be the primary.
@@ -79,7 +86,6 @@ fn judge_replicas(
     static REPORTED: WarnOnce = WarnOnce::new();
     let group = group.name();
     let cause = match acknowledged {
-        _ if needed == 0 => return Ok(()),
         Some(Ok(count)) if count >= needed => return Ok(()),
         Some(Ok(0)) => "no replica has answered".to_owned(),
         Some(Ok(count)) => format!("only {count} of its {needed} replicas have answered"),

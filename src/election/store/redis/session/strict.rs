@@ -6,11 +6,11 @@
 
 use redis::{Value, cmd};
 
-use super::follow_ups::{Acknowledgements, replica_count, wait_command};
 use super::{RedisSession, Replies};
 use crate::base::{Instant, log};
 use crate::election::model::{Answer, DataSetId, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
 use crate::election::store::evaluation::{Evaluation, ReplicaWait};
+use crate::election::store::redis::codec::{Acknowledgements, replica_count, wait_command};
 use crate::election::store::strict::evaluate;
 use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome};
 
