@@ -343,7 +343,7 @@ impl Bug {
                 }
             }
             (Self::HoldNotRestarted, LeaseScript::FollowUp(FollowUpScript::ConfirmDataSet { .. }), _) => {
-                server.keys.lost_at = before.lost_at;
+                server.keys.lost_at = before.lost_at.or(server.keys.lost_at);
             }
             (Self::RenewalRecordsNoEnd, LeaseScript::Renew { .. }, _) => {
                 if let (Some(before), Some(term)) = (before.term, term) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::bugs::Bug;
 use super::chance::{Chance, Delivery};
 use super::plan::{Conditions, Fault, FaultKind, MS, Nanos, OldPrimary, PacketFaults, Plan, Settings, Sides};
-use super::world::run;
+use super::world::{RunResult, run};
 use crate::election::model::{Options, RenewErrorPolicy, Strict};
 
 const TTL: Nanos = 1000 * MS;
@@ -110,8 +110,9 @@ fn two_lead_only_with(bug: Bug, faults: Vec<Fault>, within: Vec<(usize, usize, N
     let result = run(&world(faults.clone(), None), &mut chances, true);
     assert_eq!(result.broken, None, "\n{}", result.trace.join("\n"));
     assert!(result.figures.promotions > 1, "nobody has taken over: {}", result.figures);
-    let broken = run(&world(faults, Some(bug)), &mut chances, false).broken;
-    assert!(broken.as_ref().is_some_and(|broken| broken.contains("while")), "with {bug:?}: {broken:?}");
+    let RunResult { broken, trace, .. } = run(&world(faults, Some(bug)), &mut chances, true);
+    let two_lead = broken.as_ref().is_some_and(|broken| broken.contains("while"));
+    assert!(two_lead, "with {bug:?}: {broken:?}\n{}", trace.join("\n"));
 }
 
 /// The first leader is cut off from its primary and no longer leads. Its leader work still runs, so it renews its lease on the

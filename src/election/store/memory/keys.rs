@@ -219,7 +219,8 @@ impl GroupKeys {
     fn begin_term(&mut self, request: &AcquireRequest, token: u64, server: ServerState<'_>) {
         let &AcquireRequest { ref caller, ttl, strict, attempt, .. } = request;
         if server.has_standbys() {
-            self.standbys.term_began(caller);
+            // A restored term began earlier, usually at the time in its token.
+            self.standbys.term_began(caller, Duration::from_micros(token).min(caller.seen));
         }
         let expires = Some(server.now.saturating_add(ttl));
         self.lease = Some(Lease { holder: caller.id.clone(), expires });
@@ -430,7 +431,7 @@ impl GroupKeys {
     /// term of the same instance.
     fn is_held(&self, id: &InstanceId, token: u64) -> bool {
         self.lease.as_ref().is_some_and(|lease| lease.holder == *id)
-            && self.term.as_ref().is_some_and(|term| term.token == token)
+            && self.term.as_ref().is_some_and(|term| term.token == token && token > 0)
     }
 
     /// Whether the lease exists, but belongs to another instance or to another term of this one.

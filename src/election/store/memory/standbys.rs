@@ -89,11 +89,11 @@ impl StoredStandbys {
     }
 
     /// Records a new term. Its leader is no longer a standby, and the choice of a successor starts again.
-    pub(super) fn term_began(&mut self, leader: &StoredStandby) {
+    pub(super) fn term_began(&mut self, leader: &StoredStandby, since: Duration) {
         self.is_ranked |= leader.rank != Rank::DEFAULT;
         self.entries.retain(|it| it.id != leader.id && it.is_alive(leader.seen));
         self.restart_succession();
-        self.terms.begin(leader.id.clone(), leader.rank, leader.seen, self.entries.len());
+        self.terms.begin(leader.id.clone(), leader.rank, since, self.entries.len());
     }
 
     /// Forgets the successor and the reservation, because both belong to a token that is no longer the last.
