@@ -143,7 +143,7 @@ impl Site {
             let client = line.split(' ').nth(2).expect("a client").trim_end_matches(']');
             if client != "lua" {
                 client.clone_into(&mut caller);
-            } else if line.trim_end().ends_with(r#""token" "resign" "runs""#) {
+            } else if line.contains(r#""token" "resign" "runs""#) {
                 return caller;
             }
         }
