@@ -44,7 +44,7 @@ pub(crate) use interrupt::CallOwner;
 pub use metrics::join_metrics;
 pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;
-pub(crate) use panics::{caught, locked, message_of};
+pub(crate) use panics::{caught, is_caught, locked, message_of};
 pub(crate) use random::random;
 pub(crate) use setters::{SetterCalls, set_twice};
 pub(crate) use thread::{JoinableThread, named_thread};

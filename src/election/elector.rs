@@ -120,8 +120,8 @@ impl Elector {
     ///
     /// It may be called from any thread, several times and at the same time. Later calls return the same outcome, except
     /// that more threads may have ended. After a call that has waited in vain, they hardly wait. From the leader work it
-    /// only ends the term. The same applies to a callback if the elector uses guards or `wait_for_callbacks(true)`. From any
-    /// other callback it waits for the release, but not for the callbacks.
+    /// only ends the term. The same applies to `on_promote` and `on_demote` if they are [awaited](Builder::wait_for_callbacks), and to
+    /// every callback if you use guards. From any other callback it waits for the release, but not for the callbacks.
     ///
     /// # Errors
     ///
@@ -370,6 +370,8 @@ impl Elector {
     /// All receivers of one elector share the channel, so each promotion is received once. Use
     /// [`events`](Self::events) for several listeners.
     ///
+    /// A panic on the thread that owns the received value fails the term.
+    ///
     /// If the reader starts your job, let it own the elector, so that its panic ends the candidacy. Once you have received a
     /// promotion, each later one that stays unread for 2 s is logged as a warning.
     ///
@@ -407,6 +409,11 @@ impl Elector {
     /// A channel that holds the last demotion, until it is received or the next term begins. Receivers share it, as with
     /// [`on_promote`](Self::on_promote). For a callback, use [`Builder::on_demote`].
     ///
+    /// If you have received a term's promotion from the other channel, its release waits while you stop your job: for the
+    /// [`safety_margin`](Builder::safety_margin) until you receive the demotion, and then until you drop it, up to the
+    /// [`grace_period`](Builder::grace_period). So drop it before you call [`stop`](Self::stop). A term that has a
+    /// [spawned job](Leadership::spawn) or a [guard](Leadership::hold_release) waits for those instead.
+    ///
     /// The channel disconnects when the elector stops, so end your loop on an error. The last demotion can still be
     /// received, but `select!` may see another channel's disconnect first. So treat the end of such a loop as a demotion.
     ///
@@ -429,7 +436,8 @@ impl Elector {
     /// ```
     #[must_use]
     pub fn on_demote(&self) -> Receiver<Demotion> {
-        self.receivers.demotions()
+        self.election.shared.expect_reader();
+        self.receivers.demote.clone()
     }
 
     /// A channel that holds the last 16 errors. Receivers share it, as with [`on_promote`](Self::on_promote).
@@ -510,7 +518,7 @@ impl Elector {
     ///
     /// In every case this instance does not lead.
     ///
-    /// - Why the lease could not be released. It expires within ttl.
+    /// - Why the lease could not be released. It expires within ttl, unless a job that still runs [keeps it](Builder::grace_period).
     /// - [`Stopped`](ErrorKind::Stopped) or [`Crashed`](ErrorKind::Crashed) if the elector has ended.
     ///
     /// # Examples
@@ -587,7 +595,7 @@ impl Elector {
     ///   ended yet, or if [`stop`](Self::stop) left a lease to expire for that reason.
     /// - [`Overrun`](ErrorKind::Overrun) for good after a panic in a service's stop or in an
     ///   [awaited](Builder::wait_for_callbacks) `on_demote`, since the job may still run. If the job was
-    ///   [spawned](Leadership::spawn) or held a [guard](Leadership::hold_release), its end is known, and the instance recovers.
+    ///   [spawned](Leadership::spawn) or held a [guard](Leadership::hold_release), or `on_demote` ran beside leader work, its end is known, and the instance recovers.
     ///
     /// # Examples
     ///
@@ -634,14 +642,7 @@ impl Elector {
     /// [`health`](Self::health) has an example.
     #[must_use]
     pub fn status(&self) -> Status {
-        let mut status = self.election.shared.status();
-        // A stuck callback is an overrun too, but only the callbacks' queue knows of it.
-        if status.overrun.is_none()
-            && let Some(callback_queue) = &self.runtime.calls
-        {
-            status.overrun = callback_queue.overrun();
-        }
-        status
+        self.election.shared.status()
     }
 
     /// Metrics in the text format of Prometheus, for an endpoint of your own. Never blocks.
@@ -751,11 +752,13 @@ impl Elector {
             Ok(None) => Ok(()),
             Err(RecvTimeoutError::Disconnected) => Err(self.end_error()),
             Err(RecvTimeoutError::Timeout) => {
-                let message = format!(
-                    "stepped down, but the lease of group {:?} is not released yet; it expires within {:?}",
-                    self.election.group.name(),
-                    self.runtime.timing.ttl,
-                );
+                let outlook = match self.election.shared.check_health() {
+                    Err(overrun) => overrun.to_string(),
+                    Ok(()) => format!("it expires within {:?}", self.runtime.timing.ttl),
+                };
+                let group = self.election.group.name();
+                let message =
+                    format!("stepped down, but the lease of group {group:?} is not released yet; {outlook}");
                 Err(self.timeout_error(message))
             }
         }

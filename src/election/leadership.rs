@@ -17,6 +17,7 @@ mod fence;
 mod guard;
 mod heartbeat;
 mod lockout;
+mod owner;
 mod run_scope;
 mod service_start;
 mod state;
@@ -43,7 +44,7 @@ pub(crate) use lockout::is_connect_error;
 pub(crate) use lockout::{LockoutWatch, is_record_inaccessible};
 pub(crate) use run_scope::{RunScope, Setback};
 use state::ProvenTerm;
-pub(crate) use state::{DriverLink, IfEnded, LeaseUse, OnPromoteWait, SharedState};
+pub(crate) use state::{DriverLink, IfEnded, LeaseState, LeaseUse, OnPromoteWait, SharedState};
 
 /// The longest wait for the driver's answer to a question: two call limits, and some slack.
 const ASK_LIMIT: Duration = Duration::from_millis(4500);
@@ -106,6 +107,13 @@ pub struct Leadership {
     start_checks: Option<Arc<AtomicU32>>,
     /// Set if this was given to a run of `every`.
     run: Option<Arc<RunScope>>,
+    ownership: Ownership,
+}
+
+/// Whether the thread that owns a `Leadership` counts as the term's job. `owner.rs` has the rules.
+#[derive(Default)]
+struct Ownership {
+    is_job: bool,
 }
 
 /// # Giving up the term
@@ -427,10 +435,10 @@ impl Leadership {
         (link.ask)(Box::new(operation), done);
     }
 
-    /// Changes the term's heartbeat, unless the term has ended.
+    /// Changes the term's heartbeat, unless a later term has begun.
     pub(crate) fn with_heartbeat(&self, change: impl FnOnce(&mut Heartbeat)) {
-        if let Some(term) = self.shared.lock().term_with(self.token) {
-            change(&mut term.heartbeat);
+        if let Some(heartbeat) = self.shared.lock().heartbeat_of(self.token) {
+            change(heartbeat);
         }
     }
 
@@ -555,44 +563,20 @@ impl Leadership {
         answer.recv_timeout(ASK_LIMIT).ok()?.ok()
     }
 
-    /// Notes that the leader work begins on the calling thread. The heartbeat watches it from now on.
-    pub(crate) fn work_began(&self) {
-        let mut state = self.shared.lock();
-        state.is_working = true;
-        if let Some(term) = state.term_with(self.token) {
-            term.heartbeat.work_began();
-        }
-    }
-
-    /// Like [`work_began`](Self::work_began), for a task runner's chores, which the heartbeat does not watch.
-    pub(crate) fn chores_began(&self) {
-        self.shared.lock().is_working = true;
-        self.with_heartbeat(Heartbeat::chores_began);
-    }
-
-    /// Notes that the leader work has returned, so that the heartbeat does not take its silence for a hang.
-    pub(crate) fn work_returned(&self) {
-        let mut state = self.shared.lock();
-        state.is_working = false;
-        if let Some(term) = state.term_with(self.token) {
-            term.heartbeat.work_returned();
-        }
-    }
-
     /// Whether this term's code can still rely on the lease to keep other instances out. That holds during the term, and
-    /// during a clean-up within its grace period.
+    /// during a clean-up for which the lease is kept.
     pub(crate) fn is_protected(&self) -> bool {
         let state = self.shared.lock();
         let has_lease = !state.lease_remaining(self.token).is_zero();
         has_lease && !state.has_given_up_on_job()
     }
 
-    /// Whether the term ended before its deadline, and its leader work or a guard is still within the grace period.
+    /// Whether the term ended before its deadline, and its lease is still kept for its job.
     /// Fenced writes are still allowed then, so that the job can save a last checkpoint.
     pub(crate) fn is_handing_over(&self) -> bool {
         let state = self.shared.lock();
         let is_latest_term = state.last_token == Some(self.token);
-        let has_job = state.is_working || state.guards.count > 0;
+        let has_job = state.guards.hold().is_some();
         is_latest_term && state.has_ended_early && has_job && !state.has_given_up_on_job()
     }
 }
@@ -624,7 +608,7 @@ mod tests {
     use std::task::{Context, Wake, Waker};
 
     use super::*;
-    use crate::election::model::{Counters, Leader, Role};
+    use crate::election::model::{Counters, Hold, Leader, Role};
 
     const HOUR: Duration = Duration::from_secs(3600);
 
@@ -748,8 +732,9 @@ mod tests {
     }
 
     #[test]
-    fn the_status_shows_no_outage_during_an_overrun_since_nothing_is_sent() {
+    fn the_status_shows_no_outage_during_an_overrun_that_sends_nothing() {
         let shared = shared();
+        shared.add_guard(Hold::Guard);
         let now = Instant::now();
         shared.update_status(|status| status.failing_since = Some(now));
         assert_eq!(shared.status().failing_since, Some(now));
@@ -762,7 +747,7 @@ mod tests {
         for has_guard in [false, true] {
             let shared = shared();
             if has_guard {
-                shared.add_guard();
+                shared.add_guard(Hold::Guard);
             }
             shared.set_clean_up_failed(7, Instant::now());
             let error = shared.check_health().expect_err("the job may still run");

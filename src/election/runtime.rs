@@ -19,12 +19,11 @@
 //!   `every` or `run`.
 //! - A *clean-up* is what the job still does after its term. One that outlasts the grace period is an *overrun*.
 //! - A *guard* is a `ReleaseGuard`, which delays the release of the lease until it is dropped.
-//! - Callbacks are *awaited* under `wait_for_callbacks(true)`. They then hold a guard.
+//! - Callbacks are *awaited* unless the user has set `wait_for_callbacks(false)`.
 //!
-//! Leader work, guards and awaited callbacks hold a release back in the same way: the term ends, and the lease is
-//! renewed until they are done. A guard is counted under the lock that the driver holds while it ends the term, so it is
-//! either refused or waited for. By default, callbacks only postpone the release by up to the safety margin. That needs
-//! no renewal, because a lease always outlasts its term by that much.
+//! Leader work, spawned jobs and awaited callbacks all hold a guard: the term ends, and the lease is renewed until they are
+//! done, within the limits of `rules/machine/releasing/clean_up.rs`. A guard is counted under the lock that the driver holds
+//! while it ends the term, so it is either refused or waited for.
 
 mod callbacks;
 mod commands;
@@ -48,7 +47,6 @@ pub(crate) use callbacks::channels::{EventReceivers, elector_channels};
 pub(crate) use callbacks::events::{EventSenders, SUBSCRIPTION_CAPACITY};
 use callbacks::queue::CallQueue;
 use callbacks::reports::{ReportCallbacks, Reports, ReportsOpen};
-pub(crate) use callbacks::rules::CallbackWait;
 pub(crate) use commands::{Command, Subscriber};
 use driver::Driver;
 pub(crate) use driver::PING_LIMIT;
@@ -64,7 +62,7 @@ use warnings::Warnings;
 pub(crate) use work::WorkKind;
 pub(crate) use work::service::{ServiceError, StopResult, service_work};
 use work::threads::WorkThreads;
-use work::{LeaderWork, WorkFunction};
+use work::{LeaderWork, OnPromote, WorkFunction};
 
 use super::leadership::CommonState;
 use super::model::{Error, Group, InstanceId, Timing};
@@ -179,7 +177,7 @@ impl Runtime {
         let warnings = self.warnings.clone();
         let log_limit = self.timing.log_limit();
         let run = move || callbacks.run(&group, &reports, &warnings, log_limit);
-        stopper.spawn(ThreadRole::Callback, "tr-reports", run)?;
+        stopper.spawn(ThreadRole::Reports, "tr-reports", run)?;
         Ok(())
     }
 
@@ -207,15 +205,14 @@ impl Runtime {
             Arc::clone(&self.common),
         );
 
-        // If there is an `on_promote`, the leader work begins only after it has returned.
-        let has_on_promote = self.calls.as_ref().is_some_and(|calls| calls.rules.has_on_promote);
-        let leader_work =
-            LeaderWork::new(self.owner, commands.clone(), self.work.clone(), has_on_promote, threads);
+        let rules = self.calls.as_ref().map(|calls| calls.rules).filter(|rules| rules.has_on_promote);
+        let on_promote =
+            rules.map(|rules| if rules.is_awaited { OnPromote::Awaited } else { OnPromote::OnlyNotifies });
+        let leader_work = LeaderWork::new(self.owner, self.work.clone(), on_promote, threads);
 
         ElectionHandle {
             number,
             group: setup.group.clone(),
-            id: self.id.clone(),
             shard: Arc::clone(&setup.shard),
             shared,
             commands,
@@ -263,7 +260,7 @@ impl Runtime {
         if self.has_crashed.load(Ordering::Acquire) { Err(Error::crashed()) } else { Ok(()) }
     }
 
-    fn callback_wait(&self) -> CallbackWait {
-        self.calls.as_ref().map_or(CallbackWait::Never, |calls| calls.rules.wait)
+    fn awaits_callbacks(&self) -> bool {
+        self.calls.as_ref().is_some_and(|calls| calls.rules.is_awaited)
     }
 }

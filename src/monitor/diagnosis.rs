@@ -9,6 +9,7 @@ mod crontabs;
 mod elections;
 mod fences;
 mod jobs;
+mod overruns;
 mod server;
 mod services;
 mod shards;

@@ -156,6 +156,7 @@ impl Monitor {
             let streaks = records::shard_streaks(self.store(), name, &found.shards)?;
             group.failed_shards = streaks.failed;
             group.rejected_shards = streaks.rejected;
+            group.overrun_shards = streaks.overrun;
             if found.members.is_empty() {
                 group.roster = records::read_roster(self.store(), &group.status.lease.key);
             }

@@ -58,6 +58,7 @@ pub struct GroupSnapshot {
     pub(super) unheld_since: Option<SystemTime>,
     pub(super) failed_shards: Vec<(String, FailedTerms)>,
     pub(super) rejected_shards: Vec<(String, FailedTerms)>,
+    pub(super) overrun_shards: Vec<(String, SystemTime)>,
     /// Read only if a sharded group has no members.
     pub(super) roster: Option<Roster>,
     pub(super) crontab: Option<CrontabRecord>,
@@ -80,6 +81,7 @@ impl GroupSnapshot {
             unheld_since: None,
             failed_shards: Vec::new(),
             rejected_shards: Vec::new(),
+            overrun_shards: Vec::new(),
             roster: None,
             crontab: None,
             machine_seen: None,

@@ -37,6 +37,8 @@ fields! { of_group:
     /// The metadata is valid only while this instance holds the lease.
     METADATA_BY: String = "metadata_by",
     FAILURE: TermFailure = "failure",
+    /// The token of a term whose job holds the lease beyond its grace period, and since when.
+    OVERRUN: (u64, SystemTime) = "overrun",
     STREAK: FailedTerms = "streak",
     /// The terms that a fence has rejected.
     REJECTED: FailedTerms = "rejected",

@@ -178,6 +178,8 @@ pub(crate) fn forget_records(
 pub(crate) struct ShardStreaks {
     pub(crate) failed: Vec<(String, FailedTerms)>,
     pub(crate) rejected: Vec<(String, FailedTerms)>,
+    /// Those whose job holds the lease beyond its grace period, and since when.
+    pub(crate) overrun: Vec<(String, SystemTime)>,
 }
 
 /// The jobs of a crontab are left out, since they record their runs.
@@ -191,6 +193,7 @@ pub(crate) fn shard_streaks(
     let names = [
         fields::STREAK.name.into(),
         fields::REJECTED.name.into(),
+        fields::OVERRUN.name.into(),
         fields::SINCE.name.into(),
         fields::SCHEDULE.name.into(),
     ];
@@ -205,6 +208,9 @@ pub(crate) fn shard_streaks(
             }
             if let Some(terms) = record.get(fields::REJECTED) {
                 streaks.rejected.push((shard.name.clone(), terms));
+            }
+            if let Some(since) = record.overrun_of(shard.leader.as_ref().and_then(|leader| leader.token)) {
+                streaks.overrun.push((shard.name.clone(), since));
             }
         }
     }

@@ -35,6 +35,8 @@ pub struct GroupStatus {
     pub leader_since: Option<SystemTime>,
     /// The latest term whose job failed or hung. It stays after another instance has taken over.
     pub last_failure: Option<TermFailure>,
+    /// Since when the job of an ended term has held the lease beyond its grace period.
+    pub(crate) overrun_since: Option<SystemTime>,
     pub(crate) failed_terms: Option<FailedTerms>,
     pub(crate) rejected_terms: Option<FailedTerms>,
     pub(crate) unstable_terms: Option<FailedTerms>,
@@ -173,6 +175,7 @@ impl RawRecord {
             lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
             leader_since,
             failed_terms: self.get(fields::STREAK).map(|terms| FailedTerms { leader_since, ..terms }),
+            overrun_since: self.overrun_of(token),
             rejected_terms: self.get(fields::REJECTED),
             unstable_terms: self.get(fields::UNSTABLE),
             term_count: self.get(fields::TERMS).unwrap_or(0),
@@ -234,6 +237,12 @@ impl RawRecord {
     pub(crate) fn latest_token(&self) -> Option<u64> {
         let is_latest = self.holder.is_none() || self.holder.as_deref() == self.text(fields::HOLDER);
         self.get(fields::TOKEN).filter(|_| is_latest)
+    }
+
+    /// Since when the term with this token has overrun its grace period.
+    pub(super) fn overrun_of(&self, token: Option<u64>) -> Option<SystemTime> {
+        let (overrun_token, since) = self.get(fields::OVERRUN)?;
+        (token == Some(overrun_token)).then_some(since)
     }
 
     pub(crate) fn last_run(&self) -> Option<RunRecord> {

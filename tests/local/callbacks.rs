@@ -60,9 +60,6 @@ fn a_callback_or_leader_work_that_blocks_or_spins_costs_the_lease_nothing() {
         assert!(error.to_string().contains("1 of its threads"), "{what}: {error}");
         assert!(!elector.is_leader(), "{what}");
         is_over.store(true, Ordering::Relaxed);
-        if !is_work {
-            eventually(CAP, || elector.stop().map_err(|error| error.to_string()));
-        }
     };
     // Spinning takes the cores from all other tests.
     let cases = &cases[..rounds(4, 2)];
@@ -463,6 +460,7 @@ fn after_a_panic_in_every_callback_every_method_answers() {
     let (promote, demote, error, leader) =
         (touch("promote"), touch("demote"), touch("error"), touch("leader"));
     let elector = steady(&MemoryStore::new())
+        .wait_for_callbacks(false)
         .on_promote(move |_| promote())
         .on_demote(move |_| demote())
         .on_error(move |_| error())

@@ -25,8 +25,8 @@ use taskrunner::election::{
 
 /// As a ttl, it makes even the safety margin longer than any test.
 const HOUR: Duration = Duration::from_secs(3600);
-/// Each value of `wait_for_callbacks`, and its absence.
-const WAITS: [Option<bool>; 3] = [None, Some(true), Some(false)];
+/// The default of `wait_for_callbacks`, which is `true`, and its other value.
+const WAITS: [Option<bool>; 2] = [None, Some(false)];
 
 #[derive(Debug, PartialEq)]
 enum Call {

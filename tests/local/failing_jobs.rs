@@ -4,7 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crossbeam_channel::{bounded, unbounded};
+use crossbeam_channel::unbounded;
 use harness::electors::{MS, demotion, leads, next, slow, steady};
 use harness::warnings::warnings;
 use harness::{CAP, in_own_process, wait_until};
@@ -88,18 +88,6 @@ fn a_guard_that_is_taken_during_an_unrelated_panic_fails_nothing() {
     });
     panics.join().expect_err("it panics");
     assert!(leadership.is_valid());
-}
-
-#[test]
-fn a_job_that_cannot_start_behind_a_hung_callback_is_noticed() {
-    let (unblock, blocked) = bounded::<()>(0);
-    let builder = steady(&MemoryStore::new()).heartbeat(20 * MS).on_promote(move |leadership| {
-        leadership.alive();
-        blocked.recv().ok();
-    });
-    let elector = builder.start().expect("good options");
-    wait_until(|| elector.status().counters.demotions >= 2);
-    drop(unblock);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! A release waits for `on_demote` throughout the grace period if the program asks for that, and for guards.
+//! A release waits for `on_demote` throughout the grace period, and for guards.
 //! `contract/clean_ups.rs` has the cases that electors and shards share.
 
 use std::sync::{Arc, OnceLock, Weak};
@@ -27,7 +27,7 @@ fn start(builder: Builder) -> Elector {
 /// An elector whose release waits for `on_demote`, which waits for the gate.
 fn gated(builder: Builder, gate: &Gate) -> Builder {
     let gate = gate.clone();
-    builder.wait_for_callbacks(true).on_demote(move |_| gate.pass().expect("the test lets it go on"))
+    builder.on_demote(move |_| gate.pass().expect("the test lets it go on"))
 }
 
 fn holder(store: &MemoryStore) -> Option<String> {
@@ -130,7 +130,7 @@ fn a_callback_that_outlives_the_grace_period_is_reported_and_its_lease_is_not_re
     let (events, first) = (one.events(), leads(&one));
     first.step_down();
     gate.hold(|| {
-        assert!(reported(&events, ErrorKind::Overrun).contains("a callback or release guard"));
+        assert!(reported(&events, ErrorKind::Overrun).contains("on_demote has not returned"));
         assert_eq!(one.health().expect_err("it overruns").kind(), ErrorKind::Overrun);
         keeps_lease(&one, &store);
     });

@@ -326,7 +326,7 @@ fn work_that_sleeps_or_waits_for_a_callback_does_not_hang() {
         let (done, finished) = bounded(1);
         let elector = steady(&MemoryStore::new())
             .heartbeat(HEARTBEAT)
-            .on_promote(move |_| thread::sleep(time("callback")))
+            .on_promote(move |leadership| _ = leadership.sleep(time("callback")))
             .lead(move |leadership| {
                 leadership.sleep(time("sleep"))?;
                 Ok(done.send(())?)

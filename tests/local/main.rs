@@ -21,6 +21,7 @@ mod interruptible;
 mod leader_work;
 mod logging;
 mod lua;
+mod one_job;
 mod one_leader;
 mod registration;
 mod services;

@@ -75,16 +75,16 @@ fn a_shards_demotion_goes_ahead_of_waiting_promotions() {
 }
 
 #[test]
-fn an_on_promote_that_never_returns_is_logged_during_its_term_and_at_a_stop() {
+fn an_on_promote_that_never_returns_keeps_its_term_and_is_logged_at_a_stop() {
     in_own_process(|| {
-        let (logged, (_unblock, blocked)) = (warnings(), bounded::<()>(0));
-        let count = |part| logged.lock().expect("no panic").iter().filter(|it| it.contains(part)).count();
-        let builder = steady(&MemoryStore::new()).grace_period(Duration::ZERO);
-        let elector = builder.on_promote(move |_| _ = blocked.recv()).start().expect("good options");
-        wait_until(|| count("on_promote has not returned within") == 1);
-        assert!(elector.is_leader() && elector.health().is_ok());
-        elector.stop().expect_err("the callback runs");
-        assert_eq!(count("the job may run twice"), 1);
+        let (logged, gate) = (warnings(), Gate::new());
+        let (builder, passing) = (steady(&MemoryStore::new()).grace_period(Duration::ZERO), gate.clone());
+        let elector = builder.on_promote(move |_| _ = passing.pass()).start().expect("good options");
+        gate.hold(|| {
+            assert!(elector.health().is_ok() && elector.is_leader());
+            elector.stop().expect_err("the callback runs");
+        });
+        assert_eq!(logged.with("on_demote is called only after it").len(), 1);
     });
 }
 
@@ -143,15 +143,6 @@ fn shards_whose_callbacks_wait_for_each_other_are_told_to_use_a_service() {
             wait_until(|| promotions.len() == 3);
             shards
         };
-
-        let slow = start(Box::new(|| thread::sleep(Duration::from_millis(300))));
-        slow.set_candidate(false).expect("it is drained");
-        wait_until(|| !logged.with("the callbacks took").is_empty());
-        let [warning] = &logged.with("the callbacks took")[..] else { panic!("one warning for all shards") };
-        assert!(
-            warning.contains("use service(), which stops them in parallel") && !warning.contains("ttl"),
-            "{warning}"
-        );
 
         let (_unblock, blocked) = bounded::<()>(0);
         let stuck = start(Box::new(move || blocked.recv().unwrap_or_default()));

@@ -45,15 +45,15 @@ plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/co
 plant unchecked-acknowledgement one_server 'early batch|miscounted batch|enqueued twice' src/runner/store/settle/end_runs.lua \
     'if row and row[2] == consumer and row[4] == deliveries then' 'row = {} do'
 plant failed-job-keeps-lease one_server 'no working leader' src/election/rules/machine/leading.rs \
-    'match *input {' 'match *input { Input::JobFailed { .. } => {} Input::WorkReturned { .. } => self.has_work = false,'
+    'match *input {' 'match *input { Input::JobFailed { .. } => {}'
 plant ignored-guards one_server 'two jobs' src/election/rules/machine.rs \
-    'Step::new(self, now, job,' 'Step::new(self, now, UserCodeState { is_guarded: false, ..job },'
+    'Step::new(self, now, job,' 'Step::new(self, now, UserCodeState { hold: None, ..job },'
 plant unawaited-callbacks one_server 'two jobs: defaults' src/election/rules/machine.rs \
-    'Step::new(self, now, job,' 'Step::new(self, now, UserCodeState { has_callbacks: false, ..job },'
+    'Step::new(self, now, job,' 'Step::new(self, now, UserCodeState { hold: job.hold.filter(|it| it.is_job()), ..job },'
 plant skipped-demotion one_server 'out of order' src/election/runtime/callbacks/queue.rs \
     'pending.calls.remove(&term.place)' 'pending.calls.remove(&term.place).or(Some(Call::Promote(term.clone(), None)))'
 plant release-after-failed-renewal one_server 'two jobs: (service|consumers)' src/election/rules/machine/releasing/clean_up.rs \
-    '// Only a renewal from before the deadline' 'self.clean_up.overrun_at = None; //'
+    '// Only a renewal from before the deadline' 'self.clean_up = None; //'
 plant open-fence one_server 'stale write' src/election/store/redis/scripts/fenced_write.lua \
     'if tonumber(highest) > tonumber(token) then return highest end' ''
 plant retry-frees-its-key one_server 'overtaken task' src/runner/store/limits/rules.lua \

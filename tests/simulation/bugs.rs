@@ -12,7 +12,7 @@ use super::server::{Ask, Server, ServerAge};
 use super::world::run;
 use crate::base::Instant;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, FollowUpScript, InstanceId, JobAnswer, JobScript, LeaseOperation,
+    Action, Answer, CountedReplicas, FollowUpScript, Hold, InstanceId, JobAnswer, JobScript, LeaseOperation,
     LeaseScript, ScriptReply,
 };
 use crate::election::rules::machine::{Effect, Input, Moment, UserCodeState};
@@ -41,22 +41,22 @@ pub(super) enum Bug {
     WorkForgottenAfterGrace,
     /// The lease is not renewed while the end of a term waits for the leader work.
     NoRenewalBesideWork,
-    /// The lease is released while a guard exists.
-    GuardNotAwaited,
     /// The lease is released without a wait for the callbacks.
     CallbacksNotAwaited,
-    /// Callbacks hold the release back as a guard does.
-    CallbacksCountAsGuard,
+    /// Callbacks hold the lease beyond the grace period, as a job does.
+    CallbacksCountAsJob,
+    /// A job holds the lease only for the grace period.
+    JobCountsAsCallback,
+    /// The lease is released without a wait for a reader of the channels.
+    ReaderNotAwaited,
+    /// A reader gets the grace period although it does not take its demotion.
+    UnreadDemotionCountsAsTaken,
     /// The grace period begins while a service is still starting.
     StartNotAwaited,
     /// The wait for a service's start has no limit.
     StartAwaitedForever,
     /// An instance contends although a callback is stuck.
     StuckCallbackIgnored,
-    /// An instance keeps a term whose work waits for a stuck notification.
-    HeldUpWorkKeepsTerm,
-    /// It gives such a term up at once.
-    SlowNotificationCostsTerm,
     /// An instance still yields after its stuck callback has returned.
     BlockedForGood,
     /// An instance whose clean-up has panicked contends again without a pause.
@@ -228,10 +228,18 @@ impl Bug {
             (_, input) => input,
         };
         match self {
-            Self::GuardNotAwaited => job.is_guarded = false,
-            Self::CallbackJobNotWatched if it.settings.is_guarded => job.alive_at = now.at,
-            Self::CallbacksNotAwaited => job.has_callbacks = false,
-            Self::CallbacksCountAsGuard if job.has_callbacks => job.is_guarded = true,
+            Self::WorkNotAwaited if job.hold == Some(Hold::LeaderWork) => job.hold = None,
+            Self::WorkForgottenAfterGrace if it.work.is_some_and(|work| work.overran) => job.hold = None,
+            Self::CallbackJobNotWatched if it.settings.ends_in_callback => job.alive_at = now.at,
+            Self::CallbacksNotAwaited if job.hold == Some(Hold::Callbacks) => job.hold = None,
+            Self::CallbacksCountAsJob if job.hold == Some(Hold::Callbacks) => job.hold = Some(Hold::Guard),
+            Self::JobCountsAsCallback if job.hold == Some(Hold::LeaderWork) => {
+                job.hold = Some(Hold::Callbacks)
+            }
+            Self::ReaderNotAwaited if job.hold.is_some_and(Hold::is_reader) => job.hold = None,
+            Self::UnreadDemotionCountsAsTaken if job.hold == Some(Hold::UnreadDemotion) => {
+                job.hold = Some(Hold::Reader);
+            }
             Self::StartNotAwaited => job.starting_until = None,
             Self::StartAwaitedForever if job.starting_until.is_some() => {
                 job.starting_until = Some(Instant::NEVER);
@@ -259,14 +267,6 @@ impl Bug {
                 }
                 _ => {}
             }
-        }
-        let returned = out.iter().find_map(|output| match (self, output) {
-            (Self::WorkNotAwaited, Effect::Demoted { token, .. })
-            | (Self::WorkForgottenAfterGrace, Effect::WorkOverran { token, .. }) => Some(*token),
-            _ => None,
-        });
-        if let Some(token) = returned {
-            machine.handle(now, job, Input::WorkReturned { token, has_failed: true }, out);
         }
         if self == Self::StopReturnsEarly && stops {
             let release = out.iter().position(|output| matches!(output, Effect::Send { .. }));
@@ -469,11 +469,13 @@ fn every_planted_bug_breaks_its_promise() {
         // The leader's work never runs twice at once.
         (WorkNotAwaited, Within, "releases the lease while its work runs"),
         (WorkForgottenAfterGrace, Within, "releases the lease while its work runs"),
-        (GuardNotAwaited, Within, "releases the lease while its work runs"),
+        (CallbacksNotAwaited, Within, "releases the lease while its work runs"),
+        (JobCountsAsCallback, Within, "lets the lease go while its job runs"),
         (NoRenewalBesideWork, Calm, "lets its lease expire"),
         // A clean-up gets its time, and no more.
-        (CallbacksNotAwaited, Within, "before its callbacks have had the safety margin"),
-        (CallbacksCountAsGuard, Calm, "waits for its callbacks beyond the safety margin"),
+        (ReaderNotAwaited, Within, "before its reader has had its time"),
+        (UnreadDemotionCountsAsTaken, Calm, "waits too long for its reader"),
+        (CallbacksCountAsJob, Within, "keeps the lease beyond its limit"),
         (StartNotAwaited, Within, "cuts the grace period short"),
         (StartAwaitedForever, Within, "waits for its work beyond the grace period"),
         // Giving up takes effect at once.
@@ -482,8 +484,6 @@ fn every_planted_bug_breaks_its_promise() {
         (DrainOnlyStepsDown, Within, "contends while it is no candidate"),
         // Somebody does the job.
         (StuckCallbackIgnored, Within, "contends while a callback is stuck"),
-        (HeldUpWorkKeepsTerm, Within, "its work cannot start"),
-        (SlowNotificationCostsTerm, Within, "a notification that is only slow"),
         (BlockedForGood, Within, "nobody leads"),
         (FailedCleanUpIgnored, Within, "contends during its pause"),
         (FailureIgnored, Within, "its job is Failed"),

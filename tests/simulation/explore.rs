@@ -133,8 +133,8 @@ fn small_world(renew_error: RenewErrorPolicy, ppm: [i64; 2], works: bool, story:
             ppm,
             origin: 1 << 40,
             works,
-            is_guarded: ppm > 0,
-            has_callbacks: ppm < 0,
+            ends_in_callback: ppm > 0,
+            has_reader: ppm < 0,
             priority: 0,
         })
         .to_vec();

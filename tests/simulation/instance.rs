@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::plan::{Nanos, PacketFaults, Settings};
 use crate::base::Instant;
-use crate::election::model::{Action, Group, InstanceId, LeaseOperation, LeaseScript, Reason};
+use crate::election::model::{Action, Group, Hold, InstanceId, LeaseOperation, LeaseScript, Reason};
 use crate::election::rules::machine::{Input, Machine};
 use crate::election::store::evaluation::Evaluation;
 
@@ -53,9 +53,7 @@ pub(super) struct Instance {
     /// The number of requests since this time.
     pub(super) sends: (u64, Nanos),
     pub(super) work: Option<Work>,
-    pub(super) callbacks: Option<PendingCallbacks>,
-    /// Whether a callback that only notifies is stuck, so that the work of a new term cannot start.
-    pub(super) has_stuck_notification: bool,
+    pub(super) reader: Option<Reader>,
     pub(super) clean_ups_panic_until: Nanos,
     /// Until then, each of its jobs fails, or hangs.
     pub(super) jobs_broken_until: Nanos,
@@ -77,7 +75,6 @@ pub(super) struct Instance {
 /// The end of a term.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demotion {
-    pub(super) token: u64,
     pub(super) at: Nanos,
     pub(super) reason: Reason,
 }
@@ -115,11 +112,12 @@ pub(super) struct Duties {
     pub(super) must_renew: bool,
 }
 
-/// The callbacks of the latest term, until `on_demote` has returned.
+/// The reader of the latest term, until it has dropped its demotion.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct PendingCallbacks {
+pub(super) struct Reader {
     pub(super) token: u64,
-    /// When the release may go ahead without them. Never during the term.
+    pub(super) takes_demotion: bool,
+    /// When the release may go ahead without it. Never during the term.
     pub(super) awaited_until: Instant,
 }
 
@@ -131,8 +129,8 @@ pub(super) struct Work {
     pub(super) is_leaving: bool,
     /// While its start has not returned: how long a step-down waits for that.
     pub(super) starting_until: Option<Instant>,
-    /// Since when it has waited for a stuck notification.
-    pub(super) held_up_since: Option<Instant>,
+    /// Whether somebody has said that another instance must take over, or the lease is gone.
+    pub(super) may_lose_lease: bool,
     /// When its grace period begins. Never during the term.
     pub(super) grace_from: Instant,
     /// It has outlived its grace period.
@@ -156,7 +154,7 @@ impl Work {
             token,
             is_leaving: false,
             starting_until: None,
-            held_up_since: None,
+            may_lose_lease: false,
             grace_from: Instant::NEVER,
             overran: false,
             condition: JobCondition::Healthy,
@@ -169,6 +167,13 @@ impl Work {
 }
 
 impl Instance {
+    /// What holds its lease.
+    pub(super) fn hold(&self) -> Option<Hold> {
+        let work = if self.settings.ends_in_callback { Hold::Callbacks } else { Hold::LeaderWork };
+        let reader = |reader: Reader| if reader.takes_demotion { Hold::Reader } else { Hold::UnreadDemotion };
+        self.work.map(|_| work).or(self.reader.map(reader))
+    }
+
     pub(super) fn new(settings: Settings) -> Self {
         Self {
             settings,
@@ -196,8 +201,7 @@ impl Instance {
             known_term: 0,
             sends: (0, 0),
             work: None,
-            callbacks: None,
-            has_stuck_notification: false,
+            reader: None,
             clean_ups_panic_until: 0,
             jobs_broken_until: 0,
             jobs_hang: false,

@@ -471,7 +471,9 @@ fn the_model_of_the_scripts_does_what_the_scripts_do() {
                         attempts[who] += 1;
                         // No term has the token 0.
                         let token = token.max(1);
-                        Action::Restore { token, attempt: attempts[who], rank: Rank::DEFAULT }.into()
+                        let has_expired = dice.below(2) == 0;
+                        Action::Restore { token, attempt: attempts[who], rank: Rank::DEFAULT, has_expired }
+                            .into()
                     }
                 }
                 9..12 => Action::Release { token }.into(),

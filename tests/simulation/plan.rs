@@ -77,10 +77,10 @@ pub(super) struct Settings {
     /// The time of its clock when the world begins.
     pub(super) origin: Nanos,
     pub(super) works: bool,
-    /// Whether that work is started by callbacks, so that the machine knows only its guard.
-    pub(super) is_guarded: bool,
-    /// Whether it has callbacks without a guard, which a release waits for only briefly.
-    pub(super) has_callbacks: bool,
+    /// Whether `on_demote` stops that work, so that the machine does not know that a job runs.
+    pub(super) ends_in_callback: bool,
+    /// Whether it reads the three channels.
+    pub(super) has_reader: bool,
     pub(super) priority: i64,
 }
 
@@ -111,7 +111,7 @@ pub(super) enum FaultKind {
     StepDownFailed(usize),
     /// It is no candidate until the end. Its leader work is a service whose start takes this much longer, if any.
     Drain { who: usize, start_takes: Option<Nanos> },
-    /// One of its callbacks is stuck.
+    /// The callback of one of its other shards is stuck.
     StuckCallback(usize),
     /// It steps down without a pause. Until the end, each of its clean-ups that holds a guard panics.
     PanickingCleanUp(usize),
@@ -249,8 +249,8 @@ impl Plan {
                 ppm: dice.below(20_001) as i64 - 10_000,
                 origin: dice.below(1 << 50),
                 works: dice.below(3) > 0,
-                is_guarded: dice.below(2) == 0,
-                has_callbacks: dice.below(2) == 0,
+                ends_in_callback: dice.below(2) == 0,
+                has_reader: dice.below(2) == 0,
                 priority: dice.below(priorities) as i64,
             })
             .collect();
@@ -489,11 +489,11 @@ impl fmt::Display for Plan {
         writeln!(f, "  clocks ahead: {:?} ns, final lockout: {:?}", self.clocks, self.final_lockout)?;
         writeln!(f, "  check their token: {:04b}", self.checks_token)?;
         for (who, it) in self.instances.iter().enumerate() {
-            let Settings { timing, ppm, works, is_guarded, has_callbacks, priority, .. } = it;
+            let Settings { timing, ppm, works, ends_in_callback, has_reader, priority, .. } = it;
             writeln!(
                 f,
-                "  instance {who}: {timing:?}, {ppm} ppm, works: {works}, guarded: {is_guarded}, \
-                 callbacks: {has_callbacks}, priority: {priority}"
+                "  instance {who}: {timing:?}, {ppm} ppm, works: {works}, stopped by a callback: {ends_in_callback}, \
+                 reader: {has_reader}, priority: {priority}"
             )?;
         }
         for Fault { at, lasts, kind } in &self.faults {

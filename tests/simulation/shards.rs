@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::chance::Seed;
 use super::{number, seed};
+use crate::election::model::Hold;
 use fleet::{Fleet, MS, TTL};
 
 fn balanced(seed: u64) -> Fleet {
@@ -205,7 +206,7 @@ fn outages_that_hit_every_instance_report_none_and_the_shards_are_shared_again_s
     let names = ["0", "1", "2", "3", "4", "5", "6", "7", "8"];
     for (seed, lasts, pause) in [(0, 30, 4), (1, 3, 7), (2, 3, 7), (3, 1, 4), (4, 0, 6)] {
         let mut fleet = Fleet::new(seed);
-        fleet.is_guarded = false;
+        fleet.hold = Hold::LeaderWork;
         (0..3).for_each(|_| _ = fleet.start(0..9, None));
         fleet.run(2 * TTL);
         for _ in 0..if lasts < 30 { 6 } else { 1 } {
@@ -227,7 +228,7 @@ fn outages_that_hit_every_instance_report_none_and_the_shards_are_shared_again_s
 #[test]
 fn an_instance_is_no_longer_reported_once_the_work_fails_on_the_others_too() {
     let mut fleet = Fleet::new(10);
-    fleet.is_guarded = false;
+    fleet.hold = Hold::LeaderWork;
     (0..2).for_each(|_| _ = fleet.start(0..6, None));
     fleet.broken = Some((1..2, MS));
     fleet.run(20 * TTL);

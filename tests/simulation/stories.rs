@@ -82,8 +82,8 @@ fn world(faults: Vec<Fault>, bug: Option<Bug>) -> Plan {
             ppm: 0,
             origin: 1 << 40,
             works: true,
-            is_guarded: false,
-            has_callbacks: false,
+            ends_in_callback: false,
+            has_reader: false,
             priority: 0
         };
         3

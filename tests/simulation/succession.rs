@@ -18,8 +18,8 @@ fn preferred_leaders(priorities: &[i64], faults: &[Fault], bug: Option<Bug>) -> 
         ppm: 0,
         origin: 1 << 40,
         works: false,
-        is_guarded: false,
-        has_callbacks: false,
+        ends_in_callback: false,
+        has_reader: false,
         priority: *priority,
     };
     let is_preferred = |seed: &u64| {

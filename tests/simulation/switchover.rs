@@ -23,8 +23,8 @@ fn world(seed: u64, left_within: Nanos, bug: Option<Bug>) -> RunResult {
         origin: 1 << 40,
         works: true,
         priority: 0,
-        is_guarded: dice.below(2) == 0,
-        has_callbacks: false,
+        ends_in_callback: dice.below(2) == 0,
+        has_reader: false,
     };
     let instances = (0..4).map(instance).collect();
     let restart = |who, at, lasts| Fault { at, lasts, kind: FaultKind::Crash(who) };
@@ -87,8 +87,8 @@ fn two_lead_on_a_replica_that_is_ahead(ahead: Nanos, strict: Option<Strict>, bug
         origin: 1 << 40,
         works: false,
         priority: 0,
-        is_guarded: false,
-        has_callbacks: false,
+        ends_in_callback: false,
+        has_reader: false,
     };
     let failover = FaultKind::Failover { to: 0, old: OldPrimary::Retired { left_within: 0 }, cut: None };
     let plan = Plan {

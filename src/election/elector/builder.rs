@@ -10,7 +10,7 @@ use crate::base::locked;
 use crate::election::leadership::Leadership;
 use crate::election::model::{Demotion, Error, GroupKind, Leader, RenewErrorPolicy, Strict, WorkResult};
 use crate::election::runtime::{
-    CallbackWait, ElectionSetup, Participant, Runtime, ServiceError, Settings, Started, StopResult, WorkKind,
+    ElectionSetup, Participant, Runtime, ServiceError, Settings, Started, StopResult, WorkKind,
     elector_channels, service_work,
 };
 use crate::election::store::LeaseStore;
@@ -52,7 +52,7 @@ use crate::election::store::LeaseStore;
 /// | a value that you start and stop | [`service`](Self::service) |
 /// | due once an hour, or once a day | [`every`](Self::every) |
 /// | started by a hook | [`on_promote`](Self::on_promote) with [`Leadership::spawn`] |
-/// | a thread that your hooks start and stop | [`wait_for_callbacks`](Self::wait_for_callbacks) |
+/// | a thread that your hooks start and stop | [`on_demote`](Self::on_demote) |
 ///
 /// - **Start:** [`start`](Self::start), or [`observe`](Self::observe) for a process that must never lead.
 /// - **Limit a job that hangs or stops slowly:** [`heartbeat`](Self::heartbeat) and [`grace_period`](Self::grace_period).
@@ -92,16 +92,14 @@ impl Builder {
     /// due once in each period, [`every`](Self::every).
     ///
     /// The work must return when its term ends: use [`Leadership::sleep`] or [`Leadership::check`], and wrap a blocking call in
-    /// [`Leadership::interruptible`]. The elector waits for that,
-    /// up to the [`grace_period`](Self::grace_period), and releases the lease only then, so that the next leader's
-    /// work does not run at the same time. If the work runs longer, the lease is left to expire, an error of kind
-    /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported, and this instance does not contend until the work returns.
+    /// [`Leadership::interruptible`]. The elector releases the lease only then, so that the next leader's
+    /// work does not run at the same time. [`grace_period`](Self::grace_period) says what happens if that takes long.
     ///
     /// An elector never runs the work twice at once, so it can own and change a file or a connection. That state carries
     /// over to this instance's next term, even after a panic.
     ///
     /// If there is a callback for promotions, the work of a term begins when it has returned. A wait of 5 s is reported, and
-    /// the log repeats the warning. The term goes on, since the callback may be warming up. To hand over if it hangs, set a
+    /// again each minute. The term goes on, since the callback may be warming up. To hand over if it hangs, set a
     /// [`heartbeat`](Self::heartbeat) and call [`Leadership::alive`] in the callback.
     ///
     /// If the work returns `Ok(())` before its term ends, it is done for this term, and this instance goes on leading. If it
@@ -312,11 +310,11 @@ impl Builder {
     /// contends again one `wait` after the clean-up. If the job never returns, the process needs a restart:
     /// [`Elector::health`] fails once the grace period is over.
     ///
-    /// A [`service`](Self::service), the runs of [`every`](Self::every) and work that is given to [`lead`](Self::lead) or
-    /// [`run`](Elector::run) are watched while they or their [spawned](Leadership::spawn) jobs run. Any other job is watched from
-    /// its first call of `alive()`, and in this instance's later terms from when `on_promote` has returned or
-    /// has run for the grace period. Until that first call the option does nothing, which is logged once as a warning.
-    /// While a spawned job is silent for too long before that call, the log keeps saying so.
+    /// Leader work, a [spawned](Leadership::spawn) job and [`on_promote`](Self::on_promote) are watched from their start, for as long as
+    /// they run. With [`every`](Self::every), only the runs are. A job on a thread of your own is watched from its first call of
+    /// `alive()`, and in this instance's later terms from when `on_promote` has returned. If there is nothing to watch, that is logged once.
+    ///
+    /// A clean-up needs no call within the grace period. After that, it keeps the lease only while it keeps the heartbeat.
     ///
     /// A task runner's chores are not watched, since each of their calls has a timeout. A job that you run beside them is.
     ///
@@ -356,8 +354,14 @@ impl Builder {
         self
     }
 
-    /// How long the end of a term waits for leader work, [guards](Leadership::hold_release) and
-    /// [callbacks](Self::wait_for_callbacks). May be any value.
+    /// How long leader work, [guards](Leadership::hold_release) and [callbacks](Self::wait_for_callbacks) may take to finish after
+    /// their term. May be any value.
+    ///
+    /// What takes longer is reported as an [`Overrun`](crate::election::ErrorKind::Overrun). Until it ends, [`Elector::health`] fails, and
+    /// this instance does not contend.
+    ///
+    /// **If you set this option, the lease then expires**, although the job may still run. Otherwise a running job keeps the lease,
+    /// except after a stop, a failure, a missed [`heartbeat`](Self::heartbeat) or a [resignation](crate::election::resign), and on a task runner.
     ///
     /// Raise it if your job needs longer to stop in a deploy. If Redis is unreachable, the job may have only the
     /// [`safety_margin`](Self::safety_margin).
@@ -377,8 +381,11 @@ impl Builder {
 impl Builder {
     /// Sets a callback for promotions. It should return quickly. For a channel, use [`Elector::on_promote`].
     ///
-    /// To start a job from it, call [`Leadership::spawn`]. If it panics, the term fails and another instance takes over. As
+    /// To start a job from it, call [`Leadership::spawn`]. If it panics, the term fails and another instance takes over. So it does
+    /// if a thread panics to which the callback has given its `Leadership`, or a clone. As
     /// with every callback, a second call replaces it, with a warning.
+    ///
+    /// Until it returns, it counts as a running job: it holds the lease, and the [`heartbeat`](Self::heartbeat) watches it.
     ///
     /// One thread calls this and [`on_demote`](Self::on_demote), in pairs and in order. Neither is called for a term whose
     /// lease may already be another's when its turn comes. Any callback may call [`Elector::step_down`] and
@@ -443,55 +450,20 @@ impl Builder {
 
     /// Sets a callback for demotions. For a channel, use [`Elector::on_demote`].
     ///
-    /// If it is what stops your job, set [`wait_for_callbacks(true)`](Self::wait_for_callbacks).
-    /// [`on_promote`](Self::on_promote) has an example.
+    /// It can stop your job: the lease is released only when it has returned, which may take up to the
+    /// [`grace_period`](Self::grace_period). If it only notifies and may be slow, set [`wait_for_callbacks(false)`](Self::wait_for_callbacks).
     ///
-    /// By default, the release waits for it for one [`safety_margin`](Self::safety_margin), or for the grace period if that is
-    /// shorter, and then goes ahead. A slower call is logged, with the remedy. It is also reported as an
-    /// [`Overrun`](crate::election::ErrorKind::Overrun) if there is an [`on_promote`](Self::on_promote) and no leader work,
-    /// since the callbacks then seem to run the job.
+    /// If it takes longer, an [`Overrun`](crate::election::ErrorKind::Overrun) is reported and the lease is left to expire. Until it returns,
+    /// [`Elector::health`] fails, and this instance does not contend. [`Elector::wait_for_leadership`] and [`Elector::run`] keep waiting meanwhile.
     ///
-    /// A callback that is stuck for the [`grace_period`](Self::grace_period) after its term is logged, too. If there is an
-    /// `on_promote`, which would have to wait for it, it is also reported. Until it returns, [`Elector::health`] then
-    /// fails, and this instance does not contend. [`Elector::wait_for_leadership`] and [`Elector::run`] keep waiting meanwhile.
+    /// If it panics, the job may still run, so the lease is kept for the rest of the grace period. It is then released, and this instance
+    /// contends again after one `wait`. [`Elector::health`] fails until the process restarts, or only until that release if the job
+    /// was leader work, was [spawned](Leadership::spawn) or held a [guard](Leadership::hold_release).
     ///
-    /// [`Elector::stop`] waits for this callback, so a job that it joins must call [`Leadership::step_down`] instead.
+    /// [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] wait for this callback. So do not call them under a lock that it
+    /// needs, and let a job that it joins call [`Leadership::step_down`] instead.
     ///
     /// Defaults to no callback.
-    #[doc(alias = "OnStoppedLeading")]
-    pub fn on_demote(mut self, mut callback: impl FnMut(Demotion) + Send + 'static) -> Self {
-        self.settings.note_setter("on_demote");
-        self.settings.callbacks.on_demote = Some(Box::new(move |_shard, demotion| callback(demotion)));
-        self
-    }
-
-    /// Changes how long a release waits for [`on_promote`](Self::on_promote) and [`on_demote`](Self::on_demote).
-    /// Pass `true` if they stop your job, and `false` if they only notify and may be slow.
-    ///
-    /// With `true`, they get the protection of [leader work](Self::lead). When a term ends, `is_leader()` turns false at
-    /// once, and the lease is renewed while they run. One [`grace_period`](Self::grace_period) covers both. After that, an
-    /// [`Overrun`](crate::election::ErrorKind::Overrun) is reported and the lease is left to expire. If `on_demote` panics, the job may
-    /// still run, so the lease is kept for the rest of the grace period. It is then released, and this instance contends
-    /// again after one `wait`. [`Elector::health`] fails until the process restarts, or only until that release if the job
-    /// was [spawned](Leadership::spawn) or held a [guard](Leadership::hold_release).
-    ///
-    /// Called from such a callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term
-    /// and return. On any other thread they wait for `on_demote`, so a job that it joins must call
-    /// [`Leadership::step_down`] instead.
-    ///
-    /// With `false`, the callbacks only notify. They delay no release, never fail [`Elector::health`], and are also called for
-    /// terms that have long ended, unless they fall more than 256 calls behind. One that outlasts the grace period is logged.
-    ///
-    /// Leader work still begins only after `on_promote`. If a callback of an earlier term holds it up for the grace period,
-    /// and for at least 5 s, this instance gives the term up to a standby. It contends again once its callbacks have caught up.
-    ///
-    /// If it knows of no standby, it keeps the term for 5 minutes, or for the grace period if that is longer. It then gives up
-    /// all the same, since it cannot see Go instances or other programs that share its lease key.
-    ///
-    /// Do not start a job from `on_promote` with `false`. Without leader work, the instance keeps a new term even while its
-    /// `on_promote` waits behind a callback that hangs.
-    ///
-    /// Defaults to neither: a release waits for one [`safety_margin`](Self::safety_margin).
     ///
     /// # Examples
     ///
@@ -504,7 +476,6 @@ impl Builder {
     /// let (log, logged) = mpsc::channel();
     /// let (started, workers) = mpsc::channel(); // Passes the thread from one hook to the other.
     /// let elector = Elector::builder(MemoryStore::new(), "invoices")
-    ///     .wait_for_callbacks(true)
     ///     .on_promote(move |leadership| {
     ///         let log = log.clone();
     ///         _ = started.send(thread::spawn(move || {
@@ -527,8 +498,45 @@ impl Builder {
     /// assert_eq!(logged.try_recv()?, "cleaned up");
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[doc(alias = "OnStoppedLeading")]
+    pub fn on_demote(mut self, mut callback: impl FnMut(Demotion) + Send + 'static) -> Self {
+        self.settings.note_setter("on_demote");
+        self.settings.callbacks.on_demote = Some(Box::new(move |_shard, demotion| callback(demotion)));
+        self
+    }
+
+    /// Whether a release waits for [`on_promote`](Self::on_promote) and [`on_demote`](Self::on_demote), which may start and stop
+    /// your job. Pass `false` if they only notify and may be slow.
+    ///
+    /// Called from an awaited callback, [`Elector::stop`], [`Elector::step_down`] and [`Elector::set_candidate`] end the term
+    /// and return.
+    ///
+    /// With `false`, the callbacks delay no release, never fail [`Elector::health`], and are not watched by the heartbeat. They are also
+    /// called for terms that have long ended, unless they fall more than 256 calls behind. Leader work waits for `on_promote` for at
+    /// most 5 s. Do not start a job from such a callback, which can be late by a whole term.
+    ///
+    /// Defaults to `true`.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::{sync::mpsc, time::Duration};
+    /// use taskrunner::election::{Elector, MemoryStore};
+    ///
+    /// let (reply, replies) = mpsc::channel::<()>();
+    /// let elector = Elector::builder(MemoryStore::new(), "invoices")
+    ///     .wait_for_callbacks(false)
+    ///     .on_demote(move |_demotion| _ = replies.recv()) // Stands for a slow webhook.
+    ///     .start()?;
+    ///
+    /// elector.wait_for_leadership(Duration::from_secs(10))?;
+    /// elector.step_down(Duration::from_secs(60))?;
+    /// assert!(elector.current_leader()?.leader.is_none());
+    /// drop(reply);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {
-        self.settings.callbacks.wait = CallbackWait::explicit(waits);
+        self.settings.callbacks.only_notify = !waits;
         self
     }
 
@@ -780,9 +788,12 @@ impl Builder {
         self
     }
 
-    /// Sets a task runner's chores as the leader work.
+    /// Sets a task runner's chores as the leader work. Call it after the other setters. The group's tasks depend on the
+    /// chores, so no job holds the lease beyond the grace period.
     #[cfg(feature = "runner")]
     pub(crate) fn chores(mut self, work: impl Fn(Leadership) -> WorkResult + Send + Sync + 'static) -> Self {
+        let options = &mut self.settings.options;
+        options.grace_period.get_or_insert(options.ttl);
         self.settings.add_work(WorkKind::Chores, Ok(Arc::new(move |_shard, leadership| work(leadership))));
         self
     }

@@ -35,7 +35,7 @@ impl Leadership {
     /// ```
     pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
-        self.with_heartbeat(|heartbeat| heartbeat.note_sleep(end));
+        self.note_sleep(end);
         self.note_wait_by_service_start();
         self.wait_until(end)
     }
@@ -48,8 +48,18 @@ impl Leadership {
 
     /// Sleeps until `end`, or until the lease is restored.
     pub(crate) fn sleep_unless_restored(&self, end: Instant) -> Result<(), Error> {
-        self.with_heartbeat(|heartbeat| heartbeat.note_sleep(end));
+        self.note_sleep(end);
         self.wait_until_or(end, &self.shared.restores(self.token))
+    }
+
+    /// Counts a sleep as a sign of life. After the term it fails at once, so it is none.
+    fn note_sleep(&self, end: Instant) {
+        let mut state = self.shared.lock();
+        if state.term_with(self.token).is_some()
+            && let Some(heartbeat) = state.heartbeat_of(self.token)
+        {
+            heartbeat.note_sleep(end);
+        }
     }
 
     /// Fails once the term has ended. Call it with `?` between the steps of your work, as in the [example above](Self).

@@ -30,7 +30,7 @@ impl Leadership {
     /// ```
     pub fn ended(&self) -> impl Future<Output = ()> + Send + Unpin + 'static + use<> {
         static LAST_ID: AtomicU64 = AtomicU64::new(0);
-        EndOfTerm { leadership: self.clone(), id: LAST_ID.fetch_add(1, Ordering::Relaxed) }
+        EndOfTerm { leadership: self.unowned(), id: LAST_ID.fetch_add(1, Ordering::Relaxed) }
     }
 }
 

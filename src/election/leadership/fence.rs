@@ -78,7 +78,7 @@ impl Fence {
     /// ```
     #[must_use]
     pub fn by_lease(leadership: &Leadership) -> Self {
-        Self { leadership: leadership.clone(), key: None }
+        Self { leadership: leadership.unowned(), key: None }
     }
 
     /// A fence for data on any server. `key` stores the highest token that has passed.
@@ -90,7 +90,7 @@ impl Fence {
     /// gets a larger token still. A number above 9 × 10<sup>15</sup> only ends the term.
     #[must_use]
     pub fn by_key(leadership: &Leadership, key: impl Into<String>) -> Self {
-        Self { leadership: leadership.clone(), key: Some(key.into()) }
+        Self { leadership: leadership.unowned(), key: Some(key.into()) }
     }
 
     /// Checks the fence and runs the commands in one script. Returns their replies as [`Pipeline::query`] does.
@@ -99,7 +99,7 @@ impl Fence {
     /// and only the connection's own timeouts limit it. If the server lacks the lease, the call also asks the elector,
     /// which takes at most 6 s.
     ///
-    /// Leader work, guarded code and awaited callbacks can still write during the grace period, so that they can save a last
+    /// Leader work, guarded code and awaited callbacks can still write while they hold the lease, so that they can save a last
     /// checkpoint. A loop must therefore call [`Leadership::check`] or [`Leadership::sleep`] to notice a handover.
     ///
     /// # Errors

@@ -5,10 +5,11 @@
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::Arc;
 use std::thread;
 
 use super::Leadership;
-use crate::election::model::Error;
+use crate::election::model::{Error, Hold, ReaderHold};
 
 thread_local! {
     /// Whether a panic on this thread has dropped a guard. The guard's destructor sets it, and [`Leadership::stop_job`]
@@ -23,6 +24,7 @@ thread_local! {
 #[must_use = "dropping the guard lets the release go ahead"]
 pub struct ReleaseGuard {
     leadership: Leadership,
+    hold: Hold,
     /// False for the elector's own guards, and for one that a destructor takes during an earlier panic.
     fails_on_panic: bool,
     /// False if the driver drops it, which must not wait for room in its own inbox.
@@ -37,9 +39,9 @@ impl Leadership {
     /// The call does no I/O. If a panic drops the guard, the term [fails](Self::fail) and another instance takes over.
     ///
     /// The term still ends at once on a stop, step-down, resignation or drain. The elector then keeps renewing the lease
-    /// until all guards are dropped, as it does for leader work. After the
-    /// [`grace_period`](crate::election::Builder::grace_period) it reports an [`Overrun`](crate::election::ErrorKind::Overrun) and lets the
-    /// lease expire. This instance does not contend while a guard of an earlier term exists.
+    /// until all guards are dropped, as it does for leader work. A guard that outlasts the
+    /// [`grace_period`](crate::election::Builder::grace_period) is an [`Overrun`](crate::election::ErrorKind::Overrun); that option says
+    /// when the lease then expires. This instance does not contend while a guard of an earlier term exists.
     ///
     /// The lease still expires if the store is unreachable, or if a job under a
     /// [`heartbeat`](crate::election::Builder::heartbeat) hangs. [`lease_remaining`](Self::lease_remaining) says how long is left.
@@ -73,15 +75,40 @@ impl Leadership {
     /// ```
     #[doc(alias = "guard")]
     pub fn hold_release(&self) -> Result<ReleaseGuard, Error> {
-        if !self.shared().try_add_guard(self.token()) {
-            return Err(Error::not_leading(self.token()));
+        self.shared().try_add_guard(self.token(), Hold::Guard)?;
+        let mut guard = ReleaseGuard::counted(self, Hold::Guard);
+        // A guard that a destructor takes during a panic must not fail the term for that earlier panic.
+        guard.fails_on_panic = !thread::panicking();
+        Ok(guard)
+    }
+
+    /// The guard for the work of `Elector::run`. Fails if the term has ended, or other leader work is running.
+    pub(crate) fn hold_for_work(&self) -> Result<ReleaseGuard, Error> {
+        self.shared().try_add_guard(self.token(), Hold::LeaderWork)?;
+        Ok(ReleaseGuard::counted(self, Hold::LeaderWork))
+    }
+
+    /// What this term's demotion carries through its channel. Dropping it tells the driver that the reader is done.
+    pub(crate) fn hold_for_reader(&self) -> ReaderHold {
+        struct Reading(Leadership);
+        impl Drop for Reading {
+            fn drop(&mut self) {
+                if self.0.dismiss_reader() {
+                    self.0.shared().wake_driver_after_term(self.0.token());
+                }
+            }
         }
-        Ok(ReleaseGuard {
-            leadership: self.clone(),
-            // A guard that a destructor takes during a panic must not fail the term for that earlier panic.
-            fails_on_panic: !thread::panicking(),
-            wakes_driver: true,
-        })
+        ReaderHold { _guard: Some(Arc::new(Reading(self.unowned()))) }
+    }
+
+    /// Whether the program has asked for the channel of demotions.
+    pub(crate) fn has_reader(&self) -> bool {
+        self.shared().has_reader()
+    }
+
+    /// Lets this term's release go ahead without a reader of the channels. Returns whether it was waiting for one.
+    pub(crate) fn dismiss_reader(&self) -> bool {
+        self.shared().dismiss_reader(self.token())
     }
 
     /// Runs `stop`, the user's code that stops this term's job, and passes its panic on. `stop_name` identifies that
@@ -109,7 +136,7 @@ impl Leadership {
         resume_unwind(panic)
     }
 
-    /// Whether a guard tells us when the job ends. For [`stop_job`](Self::stop_job), once it has caught a panic.
+    /// Whether a guard of the user's tells us when the job ends. For [`stop_job`](Self::stop_job), once it has caught a panic.
     fn has_job_taken_guard(&self) -> bool {
         let has_user_taken_guard = self.shared().lock().guards.covers_job;
         // A guard that the panic has dropped belonged to the code that stops the job, and says nothing about the job.
@@ -118,13 +145,22 @@ impl Leadership {
 }
 
 impl ReleaseGuard {
-    /// The guard with which `wait_for_callbacks(true)` makes the release wait for a new term's callbacks.
+    /// The guard for a new term's leader work or callbacks.
     ///
     /// It does not check that the term lasts. So only the driver may call this, before its state machine gets another
     /// input that could end the term.
-    pub(crate) fn on_promotion(leadership: &Leadership) -> Self {
-        leadership.shared().add_guard();
-        Self { leadership: leadership.clone(), fails_on_panic: false, wakes_driver: true }
+    pub(crate) fn on_promotion(leadership: &Leadership, hold: Hold) -> Self {
+        leadership.shared().add_guard(hold);
+        Self::counted(leadership, hold)
+    }
+
+    /// A second guard, which cannot be too late while this one exists.
+    pub(crate) fn with(&self, hold: Hold) -> Self {
+        Self::on_promotion(&self.leadership, hold)
+    }
+
+    fn counted(leadership: &Leadership, hold: Hold) -> Self {
+        Self { leadership: leadership.unowned(), hold, fails_on_panic: false, wakes_driver: true }
     }
 
     /// Drops the guard on the driver's own thread. The usual wake-up message could deadlock on a full inbox, so none is
@@ -148,7 +184,7 @@ impl Drop for ReleaseGuard {
         self.leadership.note_check_by_service_start();
 
         let shared = self.leadership.shared();
-        let is_release_waiting = shared.remove_guard();
+        let is_release_waiting = shared.remove_guard(self.hold);
         if is_release_waiting && self.wakes_driver {
             shared.wake_driver_after_term(self.leadership.token());
         }

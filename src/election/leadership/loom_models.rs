@@ -12,7 +12,7 @@ use loom::thread::{self, JoinHandle};
 
 use super::*;
 use crate::base::pass_time_to;
-use crate::election::model::Role;
+use crate::election::model::{Hold, Role};
 
 const fn at(seconds: u64) -> Instant {
     Instant::from_millis(1000 * seconds)
@@ -277,7 +277,10 @@ fn no_waiter_misses_the_beginning_of_a_term_or_the_end_of_waiting() {
     );
     explore_waiters(
         "waiting while leader work overruns",
-        |shared| shared.update_status(|status| status.overrun = Some((7, at(0)))),
+        |shared| {
+            shared.add_guard(Hold::LeaderWork);
+            shared.update_status(|status| status.overrun = Some((7, at(0))));
+        },
         |heard| assert_eq!(heard, Err(ErrorKind::Overrun)),
     );
     explore_waiters(
@@ -296,7 +299,7 @@ fn a_guard_is_refused_or_seen_by_the_step_that_ends_its_term() {
         let shared = Arc::new(SharedState::new(move |_| wake.set()));
         let leadership = shared.begin_term(7, at(0), at(10)).expect("it has not ended");
         let user = thread::spawn(move || leadership.hold_release().ok());
-        let was_guarded = shared.decide(|_| false);
+        let was_guarded = shared.decide(|_| LeaseState::NotKept).is_some();
         shared.end_term();
         let guard = user.join().expect("no panic");
         assert_eq!(guard.is_some(), was_guarded);

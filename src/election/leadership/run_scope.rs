@@ -55,7 +55,9 @@ impl Leadership {
         self.shared.lock().is_in_run = true;
         self.alive();
         let scope = Arc::new(RunScope { due_since_epoch, state: Mutex::default(), changed: Condvar::new() });
-        (Self { run: Some(Arc::clone(&scope)), ..self.clone() }, scope)
+        let mut of_run = self.clone();
+        of_run.run = Some(Arc::clone(&scope));
+        (of_run, scope)
     }
 
     /// When the run was due, as Unix time. `None` if this handle was not given to a run of `every`.

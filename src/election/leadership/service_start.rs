@@ -27,7 +27,8 @@ impl Leadership {
     /// Calls the user's function that starts this term's service, and counts how often it checks the term meanwhile.
     /// The count decides whether the service [can be stopped](Self::can_be_stopped) before that function returns.
     pub(crate) fn start_service<T>(&self, start: impl FnOnce(Self) -> T) -> T {
-        let leadership = Self { start_checks: Some(Arc::default()), ..self.clone() };
+        let mut leadership = self.clone();
+        leadership.start_checks = Some(Arc::default());
         // `start` may also check the term through another `Leadership`, which finds the counter in this thread-local.
         STARTING.set(Some(leadership.clone()));
         let started = start(leadership);
@@ -59,7 +60,9 @@ impl Leadership {
 
     /// A clone for a spawned job, whose checks of the term do not count as those of a service's start.
     pub(super) fn outside_start(&self) -> Self {
-        Self { start_checks: None, ..self.clone() }
+        let mut leadership = self.unowned();
+        leadership.start_checks = None;
+        leadership
     }
 
     /// Notes that the caller waits on this term. If the caller is a service's start, it will notice the term's end, like
@@ -99,6 +102,6 @@ impl Leadership {
         // `with` could panic if the destructor of another thread-local value is the caller.
         let Ok(Some(starting)) = STARTING.try_with(|term| term.borrow().clone()) else { return None };
         let is_this_term = Arc::ptr_eq(&starting.shared, &self.shared) && starting.token == self.token;
-        if is_this_term { starting.start_checks } else { None }
+        if is_this_term { starting.start_checks.clone() } else { None }
     }
 }

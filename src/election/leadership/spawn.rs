@@ -17,15 +17,13 @@ impl Leadership {
     /// For work on a thread that you already have, use [`hold_release`](Self::hold_release).
     ///
     /// - The job must return when its term ends: use [`sleep`](Self::sleep), [`check`](Self::check) or [`lost`](Self::lost).
-    ///   The release waits for it as for a [guard](Self::hold_release), up to the
-    ///   [`grace_period`](crate::election::Builder::grace_period).
+    ///   Until then it holds the lease, as a [guard](Self::hold_release) does.
     /// - If it returns an error or panics, the term [fails](Self::fail), and another instance takes over. A job that
     ///   serves one client must therefore handle that client's errors itself.
     /// - The term also fails if the system refuses the thread.
     /// - An error after the end of the term is still reported.
     /// - If it returns `Ok(())`, the instance goes on leading.
-    /// - All jobs of a term share one [`heartbeat`](crate::election::Builder::heartbeat), until the last has returned.
-    ///   Without leader work, it takes effect only with the first call of [`alive`](Self::alive), so begin the job with that.
+    /// - All jobs of a term share one [`heartbeat`](crate::election::Builder::heartbeat), from the first one's start until the last has returned.
     ///
     /// Does nothing if the term has ended, or the elector is stopping.
     ///

@@ -2,8 +2,8 @@
 //!
 //! - The *driver* is the thread that runs the election's state machine.
 //! - A *guard* is a [`ReleaseGuard`](super::ReleaseGuard). The lease is not released while one exists.
-//! - The *job* is the user's leader work, or whatever holds a guard. After its term, it has the grace period to *clean
-//!   up*.
+//! - The *job* is whatever holds a guard: leader work, a spawned job, `on_promote` or the user's own code. After its term,
+//!   it has the grace period to *clean up*.
 //! - A *run* is one call of the periodic job that the user gave to `every`.
 //! - With the `heartbeat` option, a *watched* job loses its term if it gives no sign of life, such as `alive()`.
 //! - An *overrun* is a job that still runs after its grace period. This instance does not contend meanwhile.
@@ -26,10 +26,10 @@ use crossbeam_channel::{Receiver, Sender, bounded, never};
 use loom::sync::{Condvar, Mutex, MutexGuard};
 
 use super::heartbeat::{Heartbeat, HeartbeatWarning};
-use super::{CommonState, Leadership};
+use super::{CommonState, Leadership, Ownership};
 use crate::base::{BlockingCalls, CallStage, Instant, caught, log, process_id};
 use crate::election::model::{
-    Answer, Error, ErrorKind, Group, InstanceId, LeaseOperation, Measurements, Reason, Role, Status,
+    Answer, Error, ErrorKind, Group, Hold, InstanceId, LeaseOperation, Measurements, Reason, Role, Status,
 };
 use crate::redis::CallError;
 
@@ -69,6 +69,15 @@ pub(crate) enum LeaseUse {
     /// The term or its clean-up lasts.
     InUse,
     CleanedUpAt(Instant),
+}
+
+/// What the machine does about the lease.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LeaseState {
+    Leading,
+    /// The term has ended, and the lease is renewed for its clean-up.
+    Kept,
+    NotKept,
 }
 
 /// How the terms of an election reach its driver.
@@ -114,8 +123,8 @@ pub(super) struct ElectorState {
     pub(super) last_token: Option<u64>,
     /// Whether that term has ended before its deadline. Only then may its clean-up make fenced writes.
     pub(super) has_ended_early: bool,
-    /// Whether its leader work is running.
-    pub(super) is_working: bool,
+    /// Its signs of life, which also count during its clean-up.
+    heartbeat: Option<Heartbeat>,
     /// The token of the last term in which a service's start has returned.
     pub(super) started_service: Option<u64>,
     /// Whether a run of `every` is in progress.
@@ -130,6 +139,8 @@ pub(super) struct ElectorState {
     /// Until when the lease keeps other instances from leading, less the safety margin.
     lease_until: Option<Instant>,
     lease_use: LeaseUse,
+    /// Whether the driver still renews the lease.
+    keeps_lease: bool,
     /// When this instance last began to wait for a parked lease.
     parked_since: Option<Instant>,
     pub(super) term: Option<ProvenTerm>,
@@ -153,7 +164,6 @@ pub(super) struct ProvenTerm {
     process: u32,
     /// When the user gave the term up. The driver ends it soon after.
     given_up_at: Option<Instant>,
-    pub(super) heartbeat: Heartbeat,
     /// The leader work waits for this.
     has_on_promote_returned: bool,
     /// See [`Leadership::can_be_stopped`].
@@ -169,12 +179,17 @@ pub(super) struct ProvenTerm {
 /// The guards of one election. They all belong to its latest term, because no term begins while one exists.
 #[derive(Debug, Default)]
 pub(super) struct Guards {
-    pub(super) count: usize,
+    /// How many of each kind there are. No count is zero.
+    counts: BTreeMap<Hold, usize>,
+    /// Whether the program has asked for the channel of demotions.
+    has_reader: bool,
+    /// Whether that channel's reader may have started the latest term's job, and has yet to stop it.
+    reader_may_work: bool,
     /// Whether an awaited `on_demote` has panicked. Its job may still run, so that counts as a guard for the grace period.
     has_failed_clean_up: bool,
     /// Whether the user's code has taken a guard in the latest term. If so, the guards tell us when its job ends.
     pub(super) covers_job: bool,
-    /// Whether any term has had a guard. If so, `stop()` must allow for the grace period.
+    /// Whether the user's code has taken a guard in any term. If so, `stop()` must allow for the grace period.
     was_ever_taken: bool,
     /// The machine has ended the term and may have released its lease, so a new guard would protect nothing.
     has_term_ended: bool,
@@ -183,14 +198,14 @@ pub(super) struct Guards {
 }
 
 impl Guards {
-    fn add(&mut self) {
-        self.count += 1;
-        self.was_ever_taken = true;
+    /// The guard that says most about the job, if there is any.
+    pub(super) fn hold(&self) -> Option<Hold> {
+        self.counts.keys().next().copied().or(self.has_failed_clean_up.then_some(Hold::PanickedCallback))
     }
 
-    /// Whether the release of the lease must wait.
-    fn is_release_held(&self) -> bool {
-        self.count > 0 || self.has_failed_clean_up
+    /// A reader that has spawned its job, or has taken a guard, is known by that.
+    fn awaits_reader(&self) -> bool {
+        self.has_reader && self.reader_may_work && !self.covers_job
     }
 }
 
@@ -203,7 +218,6 @@ impl ProvenTerm {
             deadline,
             process: process_id(),
             given_up_at: None,
-            heartbeat: Heartbeat::unwatched(since),
             has_on_promote_returned: false,
             can_be_stopped: false,
             wakers: BTreeMap::new(),
@@ -229,6 +243,9 @@ impl ElectorState {
         self.has_ended_early = false;
         self.lease_until = Some(term.deadline);
         self.guards.covers_job = false;
+        self.guards.reader_may_work = true;
+        self.status.overrun = None;
+        self.heartbeat = Some(Heartbeat::unwatched(term.since));
         self.run_interrupted_by = None;
         self.term = Some(term);
     }
@@ -241,9 +258,19 @@ impl ElectorState {
         }
     }
 
-    /// Whether the job has outlived its grace period, or the elector has ended.
+    /// Whether the job has outlived its grace period and no longer holds the lease, or the elector has ended.
     pub(super) fn has_given_up_on_job(&self) -> bool {
-        self.status.overrun.is_some() || self.outcome.is_some()
+        (self.overrun().is_some() && !self.keeps_lease) || self.outcome.is_some()
+    }
+
+    /// The token and the end of a term whose clean-up overruns. That is over with its last guard.
+    fn overrun(&self) -> Option<(u64, Instant)> {
+        self.guards.hold().and(self.status.overrun)
+    }
+
+    /// The heartbeat of the term with this token, unless a later one has begun.
+    pub(super) fn heartbeat_of(&mut self, token: u64) -> Option<&mut Heartbeat> {
+        self.heartbeat.as_mut().filter(|_| self.last_token == Some(token))
     }
 
     /// Why the store keeps this instance from leading. `None` once that has passed.
@@ -260,33 +287,22 @@ impl ElectorState {
         match &self.outcome {
             Some(Ok(())) => Err(Error::stopped()),
             Some(Err(error)) => Err(error.clone()),
-            // Keep waiting during a failed clean-up: unlike other overruns, it ends when the grace period does. An
-            // error here would make `Elector::run` return, and leave the next term without its work.
-            None if self.guards.has_failed_clean_up => Ok(()),
+            // Keep waiting for callbacks, which may only be slow. An error here would make `Elector::run` return, and
+            // leave the next term without its work.
+            None if self.guards.has_failed_clean_up || self.guards.hold() == Some(Hold::Callbacks) => Ok(()),
             None => self.check_overrun(),
         }
     }
 
-    /// Fails during an overrun, with an error that names the cause: a failed clean-up, a guard or the leader work.
+    /// Fails during an overrun, with an error that names its cause.
     fn check_overrun(&self) -> Result<(), Error> {
-        let Some((token, ended_at)) = self.status.overrun else { return Ok(()) };
+        let Some(((token, ended_at), hold)) = self.status.overrun.zip(self.guards.hold()) else {
+            return Ok(());
+        };
         if self.guards.has_failed_clean_up {
             return Err(Error::clean_up_unfinished(token));
         }
-        let is_guarded = self.guards.count > 0;
-        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded, self.call_stage(token));
-        Err(self.with_advice_for_run(overrun))
-    }
-
-    /// Adds advice to an overrun's error, if one failed renewal ended the term during a run of `every`. A retry of that
-    /// renewal might have let the run finish.
-    fn with_advice_for_run(&self, overrun: Error) -> Error {
-        if self.run_interrupted_by != Some(Reason::RenewError) {
-            return overrun;
-        }
-        let advice = "one failed renewal ended the term during a run of every(), \
-                      so set renew_error(RenewErrorPolicy::Retry) if a run cannot stop in time";
-        Error::new(overrun.kind(), format!("{overrun}; {advice}"))
+        Err(Error::overrun(token, ended_at.elapsed(), hold, self.keeps_lease, self.call_stage(token)))
     }
 
     /// How long the term with this token stays valid without a renewal. Zero once it has ended.
@@ -421,11 +437,12 @@ impl SharedState {
         // Once a job of this instance has called `alive()`, the heartbeat watches every term from its start. So it also
         // notices a job that hangs before its first call.
         let is_watched = self.common().is_some_and(|common| common.sends_heartbeats.load(Ordering::Relaxed));
-        let now = Instant::now();
-        let heartbeat = if is_watched { Heartbeat::watched(now) } else { Heartbeat::unwatched(now) };
-        let term = ProvenTerm { heartbeat, ..ProvenTerm::new(token, deadline) };
+        let term = ProvenTerm::new(token, deadline);
         let leadership = self.leadership_of(&term);
         state.begin(term);
+        if is_watched {
+            state.heartbeat = Some(Heartbeat::watched(leadership.since));
+        }
         self.changed.notify_all();
         Some(leadership)
     }
@@ -504,7 +521,7 @@ impl SharedState {
         let mut state = self.lock();
         // `remove_guard` asks for that second call only if this flag is set.
         state.guards.has_term_ended = true;
-        let is_guarded = state.guards.is_release_held();
+        let is_guarded = state.guards.hold().is_some();
         drop(state);
         if !is_guarded {
             // This stands in for the release: `Leadership::lease_remaining` is zero from now on.
@@ -513,15 +530,10 @@ impl SharedState {
     }
 
     /// Notes why the term is about to end, if that interrupts a run of `every`. The reason decides how the run is
-    /// recorded, and which advice an overrun gets.
+    /// recorded.
     pub(crate) fn note_demotion(&self, reason: Reason) {
         let mut state = self.lock();
         state.run_interrupted_by = state.is_in_run.then_some(reason);
-    }
-
-    /// Adds the remedy to an overrun's message, if a failed renewal has interrupted a run of `every`.
-    pub(crate) fn with_advice_for_run(&self, overrun: Error) -> Error {
-        self.lock().with_advice_for_run(overrun)
     }
 
     /// Ends the term, and then notifies [`Leadership::lost`]. Returns the time at which the term became invalid.
@@ -535,6 +547,9 @@ impl SharedState {
         state.status.counters.demotions += 1;
         state.status.role = Role::Releasing;
         let term = state.term.take();
+        if let Some(heartbeat) = &mut state.heartbeat {
+            heartbeat.term_ended();
+        }
         self.changed.notify_all();
         drop(state);
 
@@ -611,9 +626,9 @@ impl SharedState {
     /// leading, even if the driver is late in ending it.
     pub(crate) fn status(&self) -> Status {
         let state = self.lock();
-        let mut status = state.status.clone();
-        // While a job overruns its grace period, this instance sends no requests, so none are failing.
-        if status.overrun.is_some() {
+        let mut status = Status { overrun: state.overrun(), ..state.status.clone() };
+        // An instance that lets its lease expire during an overrun sends no requests, so none are failing.
+        if status.overrun.is_some() && !state.keeps_lease {
             status.failing_since = None;
         }
 
@@ -681,6 +696,7 @@ impl SharedState {
             lost: lost.clone(),
             start_checks: None,
             run: None,
+            ownership: Ownership::default(),
         }
     }
 
@@ -700,11 +716,10 @@ impl Leadership {
 
 /// The leader work's wait for `on_promote`.
 impl Leadership {
-    /// Notes that `on_promote` has returned: the leader work may begin, and the heartbeat counts silence from now.
+    /// Notes that `on_promote` has returned: the leader work may begin.
     pub(crate) fn set_started(&self) {
         if let Some(term) = self.shared.lock().term_with(self.token) {
             term.has_on_promote_returned = true;
-            term.heartbeat.end_start();
             self.shared.changed.notify_all();
         }
     }
@@ -735,21 +750,21 @@ impl SharedState {
     /// this instance are watched, too.
     pub(super) fn set_alive(&self, token: u64) {
         let mut state = self.lock();
-        let Some(term) = state.term_with(token) else { return };
-        let begins_watch = term.heartbeat.alive();
+        let Some(heartbeat) = state.heartbeat_of(token) else { return };
+        let begins_watch = heartbeat.alive();
         // This program uses the heartbeat, so `begin_term` watches its later terms from their start.
         if begins_watch && let Some(common) = self.common() {
             common.sends_heartbeats.store(true, Ordering::Relaxed);
         }
     }
 
-    /// The job's last sign of life, if this instance leads and the job is watched.
+    /// The job's last sign of life, if it is watched.
     pub(crate) fn alive_at(&self) -> Option<Instant> {
-        self.lock().term.as_ref()?.heartbeat.alive_at()
+        self.lock().heartbeat.as_ref()?.alive_at()
     }
 
-    /// Looks for a use of the heartbeat that would hide a hang or fail later terms, and returns the warning to log. Marks
-    /// that warning as logged. `max_silence` is the user's `heartbeat` option.
+    /// Looks for a use of the heartbeat that would hide a hang, and returns the warning to log. Marks that warning as
+    /// logged. `max_silence` is the user's `heartbeat` option.
     pub(crate) fn take_heartbeat_warning(
         &self,
         max_silence: Duration,
@@ -757,34 +772,20 @@ impl SharedState {
     ) -> Option<HeartbeatWarning> {
         let common = self.common()?;
         let state = self.lock();
-        let term = state.term.as_ref()?;
-        let time_to_first_alive = term.heartbeat.unwatched_silence();
-        let silence = term.heartbeat.silence_of_unwatched_jobs();
-
+        let (term, heartbeat) = state.term.as_ref().zip(state.heartbeat.as_ref())?;
         // Early in a term, a job may not have reached its first `alive()` yet, or may only be preparing for `every`.
         let is_past_start = term.since.elapsed() >= max_silence;
 
-        let warning = if term.heartbeat.has_job_between_runs() && is_past_start {
-            // Nothing is watched while `every` waits for its next run, so this other job could hang unnoticed.
-            HeartbeatWarning::OnlyRunsWatched
-        } else if term.heartbeat.is_covered_by_sleep(max_silence) {
-            // The job is silent, but another thread's `sleep()` counts as its sign of life.
-            HeartbeatWarning::CoveredBySleep
-        } else if has_leader_work {
-            // The remaining warnings concern jobs that are watched only from their first `alive()`. Leader work is
-            // watched without that call.
-            return None;
-        } else if silence > max_silence {
-            HeartbeatWarning::UnwatchedJob(silence)
-        } else if time_to_first_alive > max_silence {
-            // Later terms are watched from their start, so a start this slow would fail them.
-            HeartbeatWarning::SlowStart(time_to_first_alive)
-        } else if !common.sends_heartbeats.load(Ordering::Relaxed) && is_past_start {
-            HeartbeatWarning::NeverCalled
+        let (warning, kind) = if heartbeat.has_job_between_runs() && is_past_start {
+            (HeartbeatWarning::OnlyRunsWatched, "only runs watched")
+        } else if heartbeat.is_covered_by_sleep(max_silence) {
+            (HeartbeatWarning::CoveredBySleep, "covered by sleep")
+        } else if heartbeat.is_unused() && !has_leader_work && is_past_start {
+            (HeartbeatWarning::NeverCalled, "never called")
         } else {
             return None;
         };
-        common.heartbeat_warnings.claim(warning).then_some(warning)
+        common.heartbeat_warnings.is_first(kind).then_some(warning)
     }
 }
 
@@ -842,42 +843,75 @@ impl SharedState {
     /// Runs the state machine under the lock. Otherwise a thread could take a guard just after the machine has found none
     /// and decided to release the lease.
     ///
-    /// `run_machine` gets `is_guarded`: whether a guard holds the release back. It returns whether this instance still
-    /// leads, and must not block. The result of this function is `is_guarded`.
-    pub(crate) fn decide(&self, run_machine: impl FnOnce(bool) -> bool) -> bool {
+    /// `run_machine` gets what holds the release back, and must not block. That is also the result of this function.
+    pub(crate) fn decide(&self, run_machine: impl FnOnce(Option<Hold>) -> LeaseState) -> Option<Hold> {
         let mut state = self.lock();
-        let is_guarded = state.guards.is_release_held();
-        let still_leads = run_machine(is_guarded);
-        state.guards.has_term_ended = !still_leads;
-        is_guarded
+        let hold = state.guards.hold().or(state.guards.awaits_reader().then_some(Hold::Reader));
+        let lease = run_machine(hold);
+        state.guards.has_term_ended = lease != LeaseState::Leading;
+        state.keeps_lease = lease != LeaseState::NotKept;
+        hold
     }
 
-    /// Counts a `ReleaseGuard` that the user's code takes to delay the release of this term's lease. Returns false if
-    /// the term has ended or the elector is stopping.
-    pub(crate) fn try_add_guard(&self, token: u64) -> bool {
+    /// Counts a guard that another thread than the driver takes. Fails if the term has ended or the elector is stopping.
+    pub(super) fn try_add_guard(&self, token: u64, hold: Hold) -> Result<(), Error> {
         let mut state = self.lock();
         // `has_term_ended` is the driver's decision, and `remaining` asks the clock. Either can show the end first.
         if state.guards.has_term_ended || state.guards.is_stopping || state.remaining(token).is_zero() {
+            return Err(Error::not_leading(token));
+        }
+        if hold == Hold::Guard {
+            // From now on, the guards tell us when this term's job ends. `Leadership::stop_job` relies on that.
+            state.guards.covers_job = true;
+            state.guards.was_ever_taken = true;
+        } else if state.guards.counts.contains_key(&hold) {
+            return Err(Error::work_runs_already(token));
+        }
+        *state.guards.counts.entry(hold).or_default() += 1;
+        Ok(())
+    }
+
+    /// Counts a guard without any check, because the term is just beginning or another guard exists.
+    pub(crate) fn add_guard(&self, hold: Hold) {
+        *self.lock().guards.counts.entry(hold).or_default() += 1;
+    }
+
+    /// Counts one guard fewer. Returns whether the driver must be woken, because the release was waiting for the last
+    /// guard of this kind.
+    pub(super) fn remove_guard(&self, hold: Hold) -> bool {
+        let mut state = self.lock();
+        let count = state.guards.counts.entry(hold).or_insert(1);
+        *count -= 1;
+        if *count > 0 {
             return false;
         }
-        state.guards.add();
-        // From now on, the guards tell us when this term's job ends. `Leadership::stop_job` relies on that.
-        state.guards.covers_job = true;
-        true
+        state.guards.counts.remove(&hold);
+        state.guards.has_term_ended && state.outcome.is_none()
     }
 
-    /// Counts the guard that the driver takes for the callbacks. It needs no checks, because the term is just beginning.
-    pub(crate) fn add_guard(&self) {
-        self.lock().guards.add();
+    /// Notes that the program reads the channel of demotions, so that releases wait for it.
+    pub(crate) fn expect_reader(&self) {
+        self.lock().guards.has_reader = true;
     }
 
-    /// Counts one guard fewer. Returns whether the driver must be woken, because the release was waiting for this last
-    /// guard.
-    pub(super) fn remove_guard(&self) -> bool {
+    pub(crate) fn has_reader(&self) -> bool {
+        self.lock().guards.has_reader
+    }
+
+    /// Stops waiting for the reader in the term with this token. Returns whether the driver must be woken.
+    pub(super) fn dismiss_reader(&self, token: u64) -> bool {
         let mut state = self.lock();
-        state.guards.count -= 1;
-        let is_elector_running = state.outcome.is_none();
-        state.guards.count == 0 && state.guards.has_term_ended && is_elector_running
+        if state.last_token != Some(token) {
+            return false;
+        }
+        let was_awaited = state.guards.awaits_reader();
+        state.guards.reader_may_work = false;
+        was_awaited && state.outcome.is_none()
+    }
+
+    /// Whether a clean-up has outlasted its grace period, and still runs.
+    pub(crate) fn is_overrun(&self) -> bool {
+        self.lock().overrun().is_some()
     }
 
     /// Holds the release back and fails the health check, until [`clear_failed_clean_up`](Self::clear_failed_clean_up).
@@ -891,13 +925,9 @@ impl SharedState {
         self.lock().guards.has_failed_clean_up
     }
 
-    /// Stops waiting for a failed clean-up. The overrun ends too, unless a guard or the leader work remains.
+    /// Stops waiting for a failed clean-up. The overrun ends too, unless a guard remains.
     pub(crate) fn clear_failed_clean_up(&self) {
-        let mut state = self.lock();
-        state.guards.has_failed_clean_up = false;
-        if state.guards.count == 0 && !state.is_working {
-            state.status.overrun = None;
-        }
+        self.lock().guards.has_failed_clean_up = false;
     }
 
     /// Refuses all further guards. `stop()` calls this before it fixes its deadline, which may leave no grace period for
@@ -906,14 +936,14 @@ impl SharedState {
         self.lock().guards.is_stopping = true;
     }
 
-    /// Whether any term has had a guard, so that a wait for the release must allow for the grace period.
+    /// Whether the user's code has taken a guard in any term, so that a wait for the release must allow for the grace period.
     pub(crate) fn uses_guards(&self) -> bool {
         self.lock().guards.was_ever_taken
     }
 
-    /// Whether a guard holds the release back now.
-    pub(crate) fn is_guarded(&self) -> bool {
-        self.lock().guards.is_release_held()
+    /// Whether a guard of this kind exists.
+    pub(crate) fn has_guard(&self, hold: Hold) -> bool {
+        self.lock().guards.counts.contains_key(&hold)
     }
 }
 

@@ -50,9 +50,9 @@ pub enum Answer {
     /// To every operation but an acquire: it had no effect, because nobody holds the lease.
     Vacant,
     /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
-    /// failure or a rejection: a later term has begun.
+    /// failure, a rejection or an overrun: a later term has begun.
     Outdated,
-    /// To a failure, a rejection, a floor, or a request for a volunteer: it was recorded.
+    /// To a failure, a rejection, an overrun, a floor, or a request for a volunteer: it was recorded.
     Recorded,
     /// To a question of the leader's job.
     Job(JobAnswer),
@@ -70,8 +70,6 @@ impl Answer {
 pub enum JobAnswer {
     /// To a request for a volunteer: a standby has connected, and the leader should make way for it.
     Volunteered,
-    /// To a count of the standbys.
-    Standbys(usize),
     /// To a relayed script: its reply.
     Relayed(Box<redis::Value>),
 }

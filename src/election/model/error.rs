@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cause::Cause;
 
+use super::Hold;
 use crate::base::{CallStage, MAX_MESSAGE_CHARS, abridged, with_causes};
 use crate::redis::{CallError, ErrorClass, ErrorCode};
 
@@ -88,6 +89,8 @@ pub struct Error {
     operation: Option<Operation>,
     /// The callback that panicked, if this reports a panic.
     panicked: Option<&'static str>,
+    /// Whether a run was not recorded because the store does not know its term.
+    is_term_unknown: bool,
     /// Includes the causes, so that showing an error runs no user code.
     message: Arc<str>,
     /// Shared, because every subscription gets a clone of the error.
@@ -198,7 +201,7 @@ impl Error {
             ErrorKind::Failed | ErrorKind::Panicked => message.into(),
             _ => abridged(&message.into(), MAX_MESSAGE_CHARS).into(),
         };
-        Self { kind, operation: None, panicked: None, message, source: None }
+        Self { kind, operation: None, panicked: None, is_term_unknown: false, message, source: None }
     }
 
     fn with_operation(self, operation: Operation) -> Self {
@@ -282,11 +285,8 @@ impl Error {
     /// The term with this token has ended. The source is a marker, by which [`is_end_of_term`](Self::is_end_of_term)
     /// recognizes this error even after the user's code has wrapped it.
     pub(crate) fn not_leading(token: u64) -> Self {
-        Self::new(
-            ErrorKind::NotLeading,
-            format!("the term with token {token} has ended; {}", TermEnded(token)),
-        )
-        .with_source(TermEnded(token))
+        let error = Self::new(ErrorKind::NotLeading, format!("the term with token {token} has ended"));
+        Self { source: Some(Arc::new(Cause::Ours(Box::new(TermEnded(token))))), ..error }
     }
 
     /// Whether an error of leader work only says that the term with this token has ended, however it was wrapped.
@@ -298,7 +298,7 @@ impl Error {
     /// A fenced write was rejected. This is [`not_leading`](Self::not_leading) with the cause in its message, so leader
     /// work that returns it does not count as failed.
     pub(crate) fn fence_rejected(token: u64, cause: &str) -> Self {
-        let message = format!("the term with token {token} has ended: {cause}; {}", TermEnded(token));
+        let message = format!("the term with token {token} has ended: {cause}");
         Self { message: message.into(), ..Self::not_leading(token) }
     }
 
@@ -334,6 +334,9 @@ impl Error {
             }
             Some(ErrorCode::Moved) => {
                 "the fenced write reached the wrong node; after a failover or resharding, reconnect to the slot's primary"
+            }
+            _ if error.is_timeout() => {
+                "the fenced write got no reply in time, and may still run; reconnect before the next one"
             }
             _ if error.is_connection_dropped() => {
                 "the fenced write lost its connection; after a failover or restart, reconnect to the current primary"
@@ -375,6 +378,10 @@ impl Error {
         Self::new(ErrorKind::Panicked, "the leader work panicked while it held a release guard")
     }
 
+    pub(crate) fn thread_panicked() -> Self {
+        Self::new(ErrorKind::Panicked, "the job panicked on a thread that owned its Leadership")
+    }
+
     pub(crate) fn run_abandoned() -> Self {
         let message = "this instance has no leader work, because run() has panicked or failed; call it again, or stop the elector";
         Self::new(ErrorKind::Panicked, message)
@@ -396,56 +403,11 @@ impl Error {
         Self::new(ErrorKind::Timeout, message).with_optional_source(cause)
     }
 
-    /// `on_promote` has been running for too long. `held_up` is a clause that says what happens only once it returns.
-    pub(crate) fn callback_blocks(held_up: &str, since: Duration) -> Self {
+    /// A job has waited this long for the callback of this name. `consequence` says what becomes of the job.
+    pub(crate) fn callback_blocks(callback: &str, waited: Duration, consequence: &str) -> Self {
         let message = format!(
-            "on_promote has not returned within {since:.1?}, and {held_up} only then; \
-             run a long job with lead() or Leadership::spawn"
-        );
-        Self::new(ErrorKind::Overrun, message)
-    }
-
-    /// The callback of this name has held up a clean-up for longer than the grace period.
-    pub(crate) fn callback_stuck(callback: &str, token: u64, since_end: Duration) -> Self {
-        let message = format!(
-            "{callback} has not returned {since_end:.1?} after the term with token {token} ended, so the job may run twice; \
-             this instance does not contend until it returns; restart this process if it hangs; \
-             run a long job with lead() or Leadership::spawn, and raise grace_period for a long clean-up"
-        );
-        Self::new(ErrorKind::Overrun, message)
-    }
-
-    /// An `on_promote` that should only notify still runs after its term.
-    pub(crate) fn on_promote_outlasts_term(since_end: Duration) -> Self {
-        let message = format!(
-            "on_promote has not returned {since_end:.1?} after a term ended, and on_demote is called only then; \
-             if it runs a job, that may now run twice, and on_demote cannot stop it; \
-             run the job with lead() or Leadership::spawn"
-        );
-        Self::new(ErrorKind::Overrun, message)
-    }
-
-    pub(crate) fn on_demote_holds_up_work(waited: Duration) -> Self {
-        let message = format!(
-            "on_demote of an earlier term has not returned, and the leader work has waited {waited:.1?} to begin; \
-             give that callback a timeout"
-        );
-        Self::new(ErrorKind::Overrun, message)
-    }
-
-    /// A task runner's chores no longer wait for the callback of this name.
-    pub(crate) fn chores_go_ahead(callback: &str, waited: Duration) -> Self {
-        let message = format!(
-            "{callback} has not returned within {waited:.1?}, so the task runner's chores begin without it; \
-             run a long job with Leadership::spawn"
-        );
-        Self::new(ErrorKind::Overrun, message)
-    }
-
-    /// `on_demote` still runs, and the job does not depend on it.
-    pub(crate) fn on_demote_blocks(since: Duration) -> Self {
-        let message = format!(
-            "on_demote has not returned within {since:.1?}, and later calls of it wait until it does"
+            "{callback} has not returned within {waited:.0?}, and {consequence}; \
+             run a long job with lead() or Leadership::spawn, and restart this process if it hangs"
         );
         Self::new(ErrorKind::Overrun, message)
     }
@@ -484,28 +446,32 @@ impl Error {
         Self::new(ErrorKind::Permanent, message)
     }
 
-    /// A job has outlived its grace period, and its term ended `since_end` ago. `is_guarded` says that the job holds a
-    /// release guard. Otherwise it is the leader work.
+    /// The user's code has outlived its grace period, and its term ended `since_end` ago.
     pub(crate) fn overrun(
         token: u64,
         since_end: Duration,
-        is_guarded: bool,
+        hold: Hold,
+        keeps_lease: bool,
         call: Option<CallStage>,
     ) -> Self {
-        let advice = call
-            .map_or("Leadership::interruptible ends a blocking call with its term", CallStage::explanation);
-        let message = match is_guarded {
-            true => format!(
-                "a callback or release guard under token {token}, or a job that it has spawned, has not finished {since_end:.1?} after its term ended; \
-                 this instance does not contend until it does, and the job may run twice; \
-                 restart this process if it hangs, or raise grace_period if the clean-up needs more time; {advice}",
-            ),
-            false => format!(
-                "the leader work under token {token} still runs {since_end:.1?} after its term ended; \
-                 this instance does not contend until it returns, and the job may run twice; \
-                 restart this process if it hangs, or raise grace_period if the clean-up needs more time; {advice}",
-            ),
+        let unfinished = describe_unfinished(hold);
+        let consequence = if keeps_lease {
+            "this instance keeps the lease until it ends, so no other can take over; restart this process if it hangs"
+        } else {
+            "this instance does not contend until it ends, and the job may run twice; \
+             restart this process if it hangs, or raise grace_period if the clean-up needs more time"
         };
+        let advice = match (call, hold) {
+            (Some(call), _) => call.explanation(),
+            (None, Hold::OnPromote) => {
+                "on_demote is called only after it, so end a loop with Leadership::check, and run it with lead() or Leadership::spawn"
+            }
+            (None, Hold::Callbacks) => "set wait_for_callbacks(false) if the callbacks only notify",
+            (None, _) => "Leadership::interruptible ends a blocking call with its term",
+        };
+        let message = format!(
+            "{unfinished} {since_end:.1?} after the term with token {token} ended; {consequence}; {advice}"
+        );
         Self::new(ErrorKind::Overrun, message)
     }
 
@@ -531,14 +497,11 @@ impl Error {
         group: &str,
         token: Option<u64>,
         expires_in: Duration,
-        unfinished: Option<UnfinishedJob>,
+        unfinished: Option<Hold>,
         error: Option<CallError>,
     ) -> Self {
         let (kind, why) = match (unfinished, &error) {
-            (Some(UnfinishedJob::Guarded), _) => {
-                (ErrorKind::Overrun, "a callback or release guard has not finished, or a spawned job has not")
-            }
-            (Some(UnfinishedJob::LeaderWork), _) => (ErrorKind::Overrun, "its leader work still runs"),
+            (Some(hold), _) => (ErrorKind::Overrun, describe_unfinished(hold)),
             (None, Some(error)) => (error.class().into(), "the release failed"),
             (None, None) => (ErrorKind::Transient, "the store did not answer in time"),
         };
@@ -585,11 +548,12 @@ impl Error {
 
     /// A run was not recorded, because its connection has reached a server that does not know the term.
     pub(crate) fn term_unknown(group: &str) -> Self {
-        Self::run_unrecorded(group, &TermUnknown.to_string()).with_source(TermUnknown)
+        let error = Self::run_unrecorded(group, "the store no longer has this term, as after a loss of data");
+        Self { is_term_unknown: true, ..error }
     }
 
     pub(crate) fn is_term_unknown(&self) -> bool {
-        self.source().is_some_and(<dyn StdError>::is::<TermUnknown>)
+        self.is_term_unknown
     }
 
     /// The leader of `every` gives up its term, because its job keeps failing with `cause`.
@@ -622,12 +586,16 @@ impl Error {
     }
 }
 
-/// The user's code that keeps a lease from being released.
-#[derive(Clone, Copy)]
-pub(crate) enum UnfinishedJob {
-    /// Code that holds a release guard, as spawned jobs and awaited callbacks do.
-    Guarded,
-    LeaderWork,
+/// Names the user's code that keeps a lease from being released.
+fn describe_unfinished(hold: Hold) -> &'static str {
+    match hold {
+        Hold::OnPromote => "on_promote has not returned",
+        Hold::LeaderWork => "the leader work still runs",
+        Hold::Guard => "a spawned job or a release guard has not finished",
+        Hold::Callbacks => "on_demote has not returned",
+        Hold::PanickedCallback => "on_demote has panicked",
+        Hold::Reader | Hold::UnreadDemotion => "the reader of on_demote() has not dropped its Demotion",
+    }
 }
 
 /// Whether a fenced write that has failed with this error may succeed later.
@@ -657,18 +625,6 @@ impl fmt::Display for TermEnded {
 }
 
 impl StdError for TermEnded {}
-
-/// The source of [`Error::term_unknown`].
-#[derive(Debug)]
-struct TermUnknown;
-
-impl fmt::Display for TermUnknown {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the store no longer has this term, as after a loss of data")
-    }
-}
-
-impl StdError for TermUnknown {}
 
 /// Lets calls that take a store also take a URL, whose conversion can fail.
 impl From<Infallible> for Error {

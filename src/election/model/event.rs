@@ -3,9 +3,12 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::ReaderHold;
 use crate::base::Instant;
 
 /// The end of a term.
+///
+/// One from the channel of [`Elector::on_demote`](crate::election::Elector::on_demote) holds the lease until you drop it. A clone does not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Demotion {
@@ -19,6 +22,7 @@ pub struct Demotion {
     /// When the leader work must have ended, because another instance can lead soon after that. If the lease was
     /// [lost](Reason::Lost), one can lead already.
     pub deadline: Instant,
+    pub(crate) hold: ReaderHold,
 }
 
 impl Demotion {
@@ -40,7 +44,11 @@ impl Demotion {
     #[must_use]
     pub fn for_test(token: u64, reason: Reason) -> Self {
         let at = Instant::now();
-        Self { token, reason, at, deadline: at + Duration::from_secs(5) }
+        Self::new(token, reason, at, at + Duration::from_secs(5))
+    }
+
+    pub(crate) fn new(token: u64, reason: Reason, at: Instant, deadline: Instant) -> Self {
+        Self { token, reason, at, deadline, hold: ReaderHold::default() }
     }
 }
 
@@ -62,7 +70,7 @@ pub enum Reason {
     /// [`heartbeat`](crate::election::Builder::heartbeat) permits.
     Silent,
     /// The leader's job failed: leader work returned an error, the job called [`fail`](crate::election::Leadership::fail), or there was a
-    /// panic in leader work, in `on_promote`, under a guard or on the thread that owned the elector. A job that cannot
+    /// panic in leader work, in `on_promote`, under a guard, or on a thread that owned the term or the elector. A job that cannot
     /// start because a callback is stuck has failed, too.
     WorkFailed,
     /// The elector was stopped.

@@ -162,8 +162,10 @@ pub(crate) struct Timing {
     /// earlier would end a term that a late reply can still save.
     pub(crate) call_limit: Duration,
     pub(crate) renew_error: RenewErrorPolicy,
-    /// How long the end of a term waits for leader work and guards.
+    /// How long a clean-up may take before it is an overrun.
     pub(crate) grace_period: Duration,
+    /// Whether the user has set the grace period. No job then holds the lease beyond it.
+    pub(crate) is_grace_period_set: bool,
     /// How long leader work may go without a sign that it goes on, if it must give any.
     pub(crate) max_silence: Option<Duration>,
     pub(crate) strict: Option<Strictness>,
@@ -207,6 +209,7 @@ impl Options {
             call_limit: (ttl / 2).min(LONGEST_CALL),
             renew_error: self.renew_error,
             grace_period: self.grace_period.unwrap_or(ttl).min(LONGEST_WAIT),
+            is_grace_period_set: self.grace_period.is_some(),
             max_silence: self.max_silence,
             strict: self.strict.map(|strict| strict.check(ttl)).transpose()?,
         })
@@ -270,10 +273,15 @@ impl Timing {
         self.retry_limit() / 4
     }
 
-    /// How long a release waits for callbacks by default. The lease outlasts the term by the safety margin, so this wait
-    /// needs no renewal.
+    /// How long the user's code has to notice the end of its term. The lease outlasts the term by the safety margin, so
+    /// this wait needs no renewal.
     pub(crate) fn callback_limit(&self) -> Duration {
         self.safety_margin.min(self.grace_period)
+    }
+
+    /// The user's code counts as slow after this time. A grace period of zero must not make all of it slow.
+    pub(crate) fn slow_after(&self) -> Duration {
+        self.callback_limit().max(Duration::from_millis(20))
     }
 
     /// How long a callback waits for the log to get its reason. It is part of the callback's time, so it is a

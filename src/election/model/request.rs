@@ -34,7 +34,9 @@ pub(crate) enum Action {
     Renew { token: u64 },
     /// Put back the lease of the term with this token, if the store has lost it and no later term has begun. `attempt` and
     /// `rank` are recorded as for a win.
-    Restore { token: u64, attempt: u64, rank: Rank },
+    ///
+    /// A lease that `has_expired` is taken back for a job that still runs, and only if the store has the record of its term.
+    Restore { token: u64, attempt: u64, rank: Rank, has_expired: bool },
     /// Delete the lease and notify the followers, if this id holds the lease with this token.
     Release { token: u64 },
     /// Read who holds the lease.
@@ -92,7 +94,7 @@ pub(crate) enum LeaseScript {
     /// See [`Action::Renew`].
     Renew { token: u64 },
     /// See [`Action::Restore`].
-    Restore { token: u64, attempt: u64, rank: Rank },
+    Restore { token: u64, attempt: u64, rank: Rank, has_expired: bool },
     /// See [`Action::Release`]. The group's history records the `reason` why the term ended.
     Release { token: u64, reason: &'static str },
     /// See [`Action::Look`].
@@ -115,7 +117,9 @@ impl From<Action> for LeaseScript {
                 Self::Acquire { attempt, floor, wait, rank, after_outage, seen_ttl }
             }
             Action::Renew { token } => Self::Renew { token },
-            Action::Restore { token, attempt, rank } => Self::Restore { token, attempt, rank },
+            Action::Restore { token, attempt, rank, has_expired } => {
+                Self::Restore { token, attempt, rank, has_expired }
+            }
             Action::Release { token } => Self::Release { token, reason: UNUSED },
             Action::Look => Self::Look,
             Action::RaiseFloor { floor } => Self::RaiseFloor { floor },
@@ -123,18 +127,18 @@ impl From<Action> for LeaseScript {
     }
 }
 
-/// What is recorded or asked for the leader's job or its callbacks. None of these may change the lease.
+/// What is recorded or asked for the leader's job. None of these may change the lease.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum JobScript {
     /// Record why the term with this token has failed, unless a later one has begun.
     RecordFailure { token: u64, reason: &'static str, error: String },
     /// Record that a fence has rejected the term with this token, unless a later one has begun.
     RecordRejection { token: u64, error: String },
+    /// Record that the job of this term holds the lease beyond its grace period, unless a later term has begun.
+    RecordOverrun { token: u64 },
     /// Ask whether a standby can connect, since the job of this term has been locked out for as long as `lasted`.
     /// `unreachable_key` is on the cluster node that the leader cannot reach.
     SeekVolunteer { token: u64, lasted: Duration, unreachable_key: Option<Box<str>> },
-    /// Count the live standbys, other than this instance.
-    CountStandbys,
     /// Call a script of a higher layer, for a job whose own connection has failed. Its keys are the lease key and the
     /// term key.
     Relay { text: &'static str, arguments: Vec<Vec<u8>> },

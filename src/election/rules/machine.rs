@@ -11,7 +11,7 @@
 //! ─▶ Following │       │ Leading │─────────┴──▶│ Releasing │────────────▶│ Stopped │
 //!  └───────────┘       └─────────┘             └───────────┘             └─────────┘
 //!     ▲     │  won too late, or while stopping    ▲    │
-//!     │     └─────────────────────────────────────┘    │  leader work and guards have ended, and the lease
+//!     │     └─────────────────────────────────────┘    │  the last guard is dropped, and the lease
 //!     └────────────────────────────────────────────────┘  is released, lost or left to expire
 //! ```
 //!

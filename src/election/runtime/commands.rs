@@ -31,15 +31,7 @@ pub(crate) enum Command {
     Fail { token: u64, error: Error, if_ended: IfEnded },
     /// A fence has rejected a term, because it has seen this larger token.
     FenceAhead { highest: u64 },
-    /// Ask for permission to run leader work for this term on the caller's thread.
-    StartWork { token: u64, reply: Sender<Result<(), Error>> },
-    /// The leader work of this term has returned, or has failed. `noted` is dropped when the election has noted it.
-    WorkReturned { token: u64, failure: Option<Error>, noted: Option<Sender<()>> },
-    /// The last callback of this term has returned.
-    CallbacksReturned { token: u64 },
-    /// The leader work of this term has waited long for the callbacks.
-    WorkHeldUp { token: u64 },
-    /// Report that the leader work is delayed for another reason. The term goes on.
+    /// Report that the leader work is delayed. The term goes on.
     ReportDelay(Error),
     /// Send this error as an event. The caller has logged and recorded it.
     SendErrorEvent(Error),

@@ -72,20 +72,12 @@ impl ElectionFixture {
         let threads = WorkThreads::new(owner);
         let sender = Commands::new(move |command, _| _ = send_command.send(command));
         let common = Arc::new(CommonState::new(Duration::ZERO));
-        let has_on_promote = false;
         let handle = Arc::new(ElectionHandle {
             number,
-            shared: new_shared_state(
-                group.clone(),
-                id.clone(),
-                &sender,
-                threads.clone(),
-                Arc::clone(&common),
-            ),
+            shared: new_shared_state(group.clone(), id, &sender, threads.clone(), Arc::clone(&common)),
             group,
-            id,
             shard: "".into(),
-            leader_work: LeaderWork::new(owner, sender.clone(), None, has_on_promote, threads),
+            leader_work: LeaderWork::new(owner, None, None, threads),
             commands: sender,
             ignores_late_work: false,
             reports,
@@ -104,7 +96,7 @@ impl ElectionFixture {
     pub(super) fn end_term(&self, token: u64) -> (Demotion, Arc<CleanUp>) {
         let at = self.handle.shared.end_term();
         let reason = Reason::SteppedDown;
-        let demotion = Demotion { token, reason, at, deadline: at + HOUR };
+        let demotion = Demotion::new(token, reason, at, at + HOUR);
         (demotion, Arc::new(CleanUp::begin(token, reason, at, timing())))
     }
 

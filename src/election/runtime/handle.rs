@@ -8,7 +8,7 @@ use super::commands::{Command, Commands, ElectionId};
 use super::warnings::{Topic, Warnings};
 use super::work::LeaderWork;
 use super::work::threads::WorkThreads;
-use crate::base::{Instant, log};
+use crate::base::Instant;
 use crate::election::leadership::{CommonState, DriverLink, SharedState};
 use crate::election::model::{Error, Group, InstanceId};
 
@@ -16,13 +16,12 @@ use crate::election::model::{Error, Group, InstanceId};
 pub(crate) struct ElectionHandle {
     pub(crate) number: ElectionId,
     pub(crate) group: Group,
-    pub(super) id: InstanceId,
     /// Empty for an elector.
     pub(crate) shard: Arc<str>,
     pub(crate) shared: Arc<SharedState>,
     pub(crate) commands: Commands,
     pub(crate) leader_work: LeaderWork,
-    /// Whether not to log leader work and guards that outlast their lease. That is harmless for the task runner, which fences
+    /// Whether not to log a clean-up that outlasts its lease. That is harmless for the task runner, which fences
     /// its writes, and for the command line, whose keepers stop a command in time.
     pub(crate) ignores_late_work: bool,
     pub(crate) reports: Reports,
@@ -45,11 +44,6 @@ impl ElectionHandle {
     pub(super) fn publish_error(self: &Arc<Self>, error: Error) {
         self.record_error(&error);
         self.commands.send(Command::SendErrorEvent(error));
-    }
-
-    /// Logs a warning with the group's name.
-    pub(super) fn log(&self, message: &impl Display) {
-        log::warn!("group {:?}: {message}", self.group.name());
     }
 
     /// Logs a warning that can recur in every term, or for every shard. Repetitions are only counted.

@@ -1,6 +1,6 @@
 //! Stops an instance, and bounds every wait for a release.
 //!
-//! A release waits for the job's clean-up, for up to the grace period. The job itself may call `stop()` or `step_down()`,
+//! A caller waits for the job's clean-up for up to the grace period. The job itself may call `stop()` or `step_down()`,
 //! so each wait first checks which thread is calling. `election/runtime.rs` defines guards and awaited callbacks.
 
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,8 +10,6 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use super::Runtime;
-use super::callbacks::late::HAS_WAITED_FOR_RELEASE;
-use super::callbacks::rules::CallbackWait;
 use super::driver::PING_LIMIT;
 use super::thread::{Thread, ThreadRole};
 use crate::base::{Instant, defer_on_this_thread, locked, log};
@@ -101,7 +99,6 @@ impl Stopper {
             return Ok(());
         }
 
-        self.runtime.note_wait_for_late_callback_warning();
         let still_running = self.join_threads(deadline);
         if !still_running.is_empty() {
             self.has_timed_out.store(true, Ordering::Relaxed);
@@ -175,20 +172,18 @@ impl Stopper {
     ///
     /// There are at most two: `tr-callbacks` calls `on_promote` and `on_demote`, and `tr-reports` calls `on_error`.
     fn wait_for_callbacks(&self, deadline: Instant) -> usize {
-        if self.runtime.owner.role_of_caller() == Some(ThreadRole::Callback) {
+        if matches!(self.runtime.owner.role_of_caller(), Some(ThreadRole::Callback | ThreadRole::Reports)) {
             // A callback has called `stop()`, and would wait for itself.
             return 0;
         }
-
-        // The signals are in the order of the threads' starts, so `tr-callbacks` is first if it exists.
-        let signals = self.end_signals(ThreadRole::Callback);
-        let Some((first_thread, later_threads)) = signals.split_at_checked(1) else { return 0 };
-        let first_running = wait_and_count_running(at_least_a_moment_away(deadline), first_thread);
+        let wait_for =
+            |role| wait_and_count_running(at_least_a_moment_away(deadline), &self.end_signals(role));
+        let calls_running = wait_for(ThreadRole::Callback);
 
         // `tr-reports` ends only when its queue closes, and a stuck `tr-callbacks` would keep that queue open. Closing it
         // any earlier would lose the errors of the last callbacks.
         self.runtime.reports.close();
-        first_running + wait_and_count_running(at_least_a_moment_away(deadline), later_threads)
+        calls_running + wait_for(ThreadRole::Reports)
     }
 
     /// Joins the threads of leader work and spawned jobs. Returns how many did not end in time.
@@ -335,7 +330,6 @@ impl Runtime {
             self.wait_for_demotion();
             return Ok(None);
         }
-        self.note_wait_for_late_callback_warning();
         self.receive_after_clean_up(answer, limit).map(Some)
     }
 
@@ -390,10 +384,9 @@ impl Runtime {
         self.elections().values().filter_map(|election| election.shared.outcome()).collect()
     }
 
-    /// Whether the user has ever taken a guard, or the callbacks are awaited and so hold one.
+    /// Whether the user has ever taken a guard.
     fn uses_guards(&self) -> bool {
-        self.callback_wait() == CallbackWait::GracePeriod
-            || self.elections().values().any(|election| election.shared.uses_guards())
+        self.elections().values().any(|election| election.shared.uses_guards())
     }
 
     /// How long a release may have to wait for the user's code. Zero if the program has no code that a release waits for,
@@ -401,7 +394,8 @@ impl Runtime {
     fn grace_period(&self) -> Duration {
         let has_work =
             self.work.is_some() || self.elections().values().any(|election| election.leader_work.is_used());
-        let waits = has_work || self.uses_guards() || self.callback_wait() != CallbackWait::Never;
+        let has_reader = self.elections().values().any(|election| election.shared.has_reader());
+        let waits = has_work || has_reader || self.uses_guards() || self.awaits_callbacks();
         if waits { self.timing.grace_period } else { Duration::ZERO }
     }
 
@@ -412,9 +406,9 @@ impl Runtime {
             None => false,
             // The engine's threads send the release, and only after the leader work has returned.
             Some(ThreadRole::Engine | ThreadRole::LeaderWork) => true,
-            // A `ReleaseGuard` delays the release, and the `on_demote` that would drop it may be queued behind the
-            // caller. Without guards the caller can wait: the release goes ahead after at most the safety margin.
-            Some(ThreadRole::Callback) => self.uses_guards(),
+            // The `on_demote` that the release waits for, or that would drop a guard, may be queued behind the caller.
+            Some(ThreadRole::Callback) => self.awaits_callbacks() || self.uses_guards(),
+            Some(ThreadRole::Reports) => self.uses_guards(),
         }
     }
 
@@ -424,14 +418,6 @@ impl Runtime {
         // The caller may be the driver itself, which cannot answer its own ping.
         if self.owner.role_of_caller() != Some(ThreadRole::Engine) {
             self.driver.ping(PING_LIMIT);
-        }
-    }
-
-    /// If the caller is a callback, notes that it is about to wait for a release. It will then outlast the lease, and
-    /// the warning in `callbacks/late.rs` should name this wait as the cause.
-    fn note_wait_for_late_callback_warning(&self) {
-        if self.owner.role_of_caller() == Some(ThreadRole::Callback) {
-            HAS_WAITED_FOR_RELEASE.set(true);
         }
     }
 }

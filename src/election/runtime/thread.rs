@@ -25,8 +25,10 @@ pub(crate) enum ThreadRole {
     Engine,
     /// Runs leader work or a spawned job. It must not wait for the work to return.
     LeaderWork,
-    /// Calls callbacks. It must not wait for a callback to return.
+    /// Calls `on_promote` and `on_demote`. It must not wait for a callback to return.
     Callback,
+    /// Calls `on_error` and `on_new_leader`. It must not wait for those.
+    Reports,
 }
 
 impl ElectorId {

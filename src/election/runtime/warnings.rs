@@ -10,6 +10,11 @@ use crate::base::{Instant, locked};
 use crate::election::model::{Error, ErrorKind, Operation};
 use crate::redis::shortened;
 
+/// A job that has waited this long for a callback is *held up*, which is reported.
+pub(super) const HELD_UP_AFTER: Duration = Duration::from_secs(5);
+/// How often that report is repeated.
+pub(super) const REMIND_EVERY: Duration = Duration::from_secs(60);
+
 /// Errors that come closer together belong to one outage.
 const SHORTEST_OUTAGE_PAUSE: Duration = Duration::from_secs(10);
 
@@ -32,9 +37,11 @@ pub(super) enum Topic {
     FailedJob(ErrorKind),
     /// Leader work waits for `on_promote`, or for its record.
     WorkHeldUp,
-    /// The clean-up of leader work or a guard has outlasted its lease.
+    /// A clean-up has outlasted its lease.
     LateWork,
-    LateCallbacks,
+    SlowCallback,
+    /// A reader has kept its demotion for the whole grace period.
+    KeptDemotion,
     /// `Elector::run` is called beside other leader work.
     SecondJob,
     /// A clean-up has outlasted the grace period.

@@ -159,7 +159,6 @@ pub(crate) struct Balancer {
     entries: Vec<MemberEntry>,
     texts: Texts,
     holders: Arc<Holders>,
-    has_standby: bool,
     membership: Option<MembershipSpan>,
     lease_probation: LeaseProbation,
     work_probation: WorkProbation,
@@ -199,7 +198,6 @@ impl Balancer {
             texts: Texts::new(),
             membership: None,
             holders: Arc::default(),
-            has_standby: false,
             lease_probation: LeaseProbation::default(),
             work_probation: WorkProbation::default(),
             is_established: false,
@@ -319,11 +317,6 @@ impl Balancer {
 
     pub(crate) fn holders(&self) -> Arc<Holders> {
         Arc::clone(&self.holders)
-    }
-
-    /// Whether another member could take one of the shards that this instance holds.
-    pub(crate) fn has_standby(&self) -> bool {
-        self.has_standby
     }
 
     /// How many instances the group had in the last successful round.
@@ -581,7 +574,6 @@ impl Balancer {
 
         let placements = assign(&members, me);
         self.holders = Arc::new(holders(&members, me, &placements));
-        self.has_standby = members.iter().any(|member| member.is_standby_for(&members[me]));
         self.note_holders(&placements, me, now);
         self.excuse_failures_if_nobody_works(&members);
         if self.is_share_too_small(&members, me, &placements) {

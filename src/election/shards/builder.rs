@@ -15,7 +15,7 @@ use crate::base::Instant;
 use crate::election::leadership::Leadership;
 use crate::election::model::{Demotion, Error, RenewErrorPolicy, Strict, WorkResult};
 use crate::election::runtime::{
-    CallbackWait, Runtime, ServiceError, Settings, Started, StopResult, ThreadRole, WorkKind, service_work,
+    Runtime, ServiceError, Settings, Started, StopResult, ThreadRole, WorkKind, service_work,
 };
 use crate::election::store::LeaseStore;
 
@@ -121,7 +121,7 @@ impl ShardsBuilder {
     /// is rebalanced, removed or drained.
     ///
     /// The rules are those of [`Builder::on_demote`](crate::election::Builder::on_demote). All shards that end together
-    /// share one safety margin. While a callback is stuck, this instance keeps only the shards that have started.
+    /// share one grace period. While a callback is stuck, this instance keeps only the shards that have started.
     ///
     /// Defaults to no callback.
     pub fn on_demote(mut self, callback: impl FnMut(&str, Demotion) + Send + 'static) -> Self {
@@ -130,15 +130,15 @@ impl ShardsBuilder {
         self
     }
 
-    /// Changes how long each release waits for the callbacks; see
+    /// Whether each release waits for the callbacks; see
     /// [`Builder::wait_for_callbacks`](crate::election::Builder::wait_for_callbacks).
     ///
     /// One thread calls the callbacks, so all shards that end together must fit into one grace period. If they do not, use
     /// [`service`](Self::service), which stops them in parallel.
     ///
-    /// Defaults to neither: a release waits for one safety margin.
+    /// Defaults to `true`.
     pub fn wait_for_callbacks(mut self, waits: bool) -> Self {
-        self.settings.callbacks.wait = CallbackWait::explicit(waits);
+        self.settings.callbacks.only_notify = !waits;
         self
     }
 

@@ -248,9 +248,6 @@ impl Coordinator {
 
         self.carry_out_orders();
         self.publish();
-        if let Some(calls) = &self.runtime.calls {
-            calls.note_standby_member(self.balancer.has_standby());
-        }
         self.answer_readiness(heartbeat_refusal);
         // Callers of `set_candidate(false)` wait in `draining` until no lease, attempt or work is left.
         if !self.draining.is_empty() && self.balancer.is_idle() {

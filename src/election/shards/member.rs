@@ -41,18 +41,6 @@ pub(super) struct KnownShard<'a> {
 }
 
 impl<'a> Member<'a> {
-    /// Whether this member has room for a shard that the other one holds, and may take it.
-    pub(super) fn is_standby_for(&self, other: &Self) -> bool {
-        let held = self.shards.iter().filter(|shard| shard.is_held).count();
-        if self.id == other.id || held >= self.capacity as usize {
-            return false;
-        }
-        other.shards.iter().filter(|shard| shard.is_held).any(|shard| {
-            let known = self.shards.binary_search_by_key(&shard.name, |own| own.name);
-            known.is_ok_and(|index| self.shards[index].is_eligible)
-        })
-    }
-
     /// Whether the work runs well on this member: it holds shards, and at least as many as it avoids. A member avoids
     /// the shards that have just failed on it.
     ///

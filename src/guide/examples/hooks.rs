@@ -33,7 +33,6 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let (started, workers) = mpsc::channel(); // Passes the worker from one callback to the other.
     let elector = Elector::builder(&url, "invoices")
-        .wait_for_callbacks(true) // Keeps the lease until `on_demote` has returned.
         .heartbeat(Duration::from_secs(30))
         .on_promote(move |leadership| {
             let (stop, stopped) = mpsc::channel();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::streaks::failing_terms;
-use super::{fences, jobs, services};
+use super::{fences, jobs, overruns, services};
 use crate::base::text::{prefix_hint, relative, with_prefix_flag};
 use crate::election::model::NO_EXPIRY_ADVICE;
 use crate::election::{GroupKind, Reason, UNSTABLE_TERMS, instance_name};
@@ -38,6 +38,7 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
         fences::with_rejections(group, of_work, check),
         unattended,
         held_without_expiry(group),
+        overruns::of_election(group, check),
         jobs::overrunning(group, check),
         jobs::leftovers(group),
         jobs::paused(group),

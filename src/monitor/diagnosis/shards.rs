@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::streaks::failing_terms;
-use super::{crontabs, fences};
+use super::{crontabs, fences, overruns};
 use crate::base::text::{counted, excerpt};
 use crate::election::{ShardsInspection, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
@@ -36,6 +36,7 @@ pub(super) fn problems(
         .into_iter()
         .chain(fences::rejected_shards(group, check))
         .chain(unheld)
+        .chain(overruns::of_shards(group, found, check))
         .chain(failing)
         .chain(crontabs::problems(group, found, all, check))
         .collect()

@@ -82,7 +82,7 @@ pub enum ProblemKind {
     Growing,
     /// Tasks wait for a concurrency limit whose holder does not end.
     Blocked,
-    /// A task runs on although it should have ended.
+    /// A task, or a leader's job, runs on although it should have ended.
     Hung,
     /// A scheduled command, a delayed or periodic task, a retry or a follow-up is late.
     Overdue,

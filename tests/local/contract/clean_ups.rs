@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn the_release_waits_for_on_demote_however_the_term_ends() {
     side_by_side(["stop", "drain", "step_down", "Leadership::step_down", "Leadership::fail"], |call| {
-        for_both(&[None, Some(true)], |program| {
+        for_both(&[None], |program| {
             let gate = Gate::new();
             let one = Program { wait: HOUR, on_demote: gated(&gate), ..program.clone() }.start();
             let (leadership, two) = (one.promoted(), program.start_beside(&one));
@@ -52,61 +52,6 @@ fn callbacks_that_only_notify_delay_nothing_and_are_never_reported() {
         drop(unblock);
         instance.handle.stop().expect("a clean stop");
         assert!(instance.errors.is_empty());
-    });
-}
-
-#[test]
-fn a_clean_up_that_outlasts_the_safety_margin_is_reported_once_with_the_settings_that_cover_it() {
-    side_by_side([Handle::stop, Handle::drain], |ending| {
-        for_both(&[None], |program| {
-            let (program, gate) = (Program { ttl: SAFE_TTL, ..program }, Gate::new());
-            let one = Program { on_demote: gated(&gate), ..program.clone() }.start();
-            one.promoted();
-            let two = program.start_beside(&one);
-            thread::scope(|scope| {
-                scope.spawn(|| ending(&one.handle).expect("it is released"));
-                gate.hold(|| _ = two.promoted());
-            });
-            one.handle.stop().expect("a clean stop");
-            let report = one.next_error(ErrorKind::Overrun);
-            // 250 ms is the default safety margin, a twentieth of the ttl.
-            for part in ["took", "250ms", "wait_for_callbacks(true)", "safety_margin"] {
-                assert!(report.contains(part), "{report}");
-            }
-            assert!(one.errors.is_empty() && one.handle.health().is_ok());
-        });
-    });
-}
-
-#[test]
-fn slow_callbacks_that_may_only_notify_are_logged_and_do_not_reach_on_error() {
-    in_own_process(|| {
-        let logged = warnings();
-        let programs: [fn(Program) -> Program; 2] = [
-            |program| Program { lead: code(|_, it| drop(it.sleep(HOUR))), ..program },
-            |program| Program { has_on_promote: false, ..program },
-        ];
-        side_by_side(programs, |change| {
-            for_both(&[None], |program| {
-                let program = Program { ttl: SAFE_TTL, ..program };
-                let gate = Gate::new();
-                let one = change(Program { on_demote: gated(&gate), ..program.clone() }).start();
-                one.leads();
-                let two = program.start_beside(&one);
-                thread::scope(|scope| {
-                    scope.spawn(|| one.handle.drain().expect("it is released"));
-                    gate.hold(|| drop(two.promoted()));
-                });
-                one.handle.stop().expect("a clean stop");
-                assert!(one.errors.is_empty() && one.handle.last_error().is_none());
-            });
-        });
-        assert_eq!(
-            logged.with("wait_for_callbacks(false) if they only notify").len(),
-            4,
-            "once for each program and handle"
-        );
-        assert_eq!(logged.with("may have run twice"), [""; 0]);
     });
 }
 
@@ -166,21 +111,21 @@ fn a_slow_clean_up_within_its_lease_is_not_logged() {
 }
 
 #[test]
-fn an_awaited_clean_up_that_outlasts_its_lease_in_an_outage_is_reported() {
-    for_both(&[Some(true)], |program| {
-        let ((store, switch), gate) = (program.store.with_switch(), Gate::new());
-        let one =
-            Program { store, ttl: SAFE_TTL, wait: HOUR, on_demote: gated(&gate), ..program.clone() }.start();
-        let leadership = one.promoted();
-        switch.cut();
-        leadership.step_down();
-        gate.hold(|| wait_until(|| leadership.lease_remaining().is_zero()));
-        let report =
-            eventually(CAP, || one.errors.try_iter().find(|it| it.kind() == ErrorKind::Overrun).ok_or(()))
-                .to_string();
-        // Not sooner, or a renewal could save the lease before the callback has returned.
-        switch.mend();
-        assert!(report.contains("safety_margin") && !report.contains("wait_for_callbacks"), "{report}");
+fn an_on_demote_that_outlasts_its_lease_in_an_outage_is_logged_with_the_remedy() {
+    in_own_process(|| {
+        let logged = warnings();
+        for_both(&[None], |program| {
+            let ((store, switch), gate) = (program.store.with_switch(), Gate::new());
+            let one =
+                Program { store, ttl: SAFE_TTL, wait: HOUR, on_demote: gated(&gate), ..program }.start();
+            let leadership = one.promoted();
+            switch.cut();
+            leadership.step_down();
+            gate.hold(|| wait_until(|| leadership.lease_remaining().is_zero()));
+            wait_until(|| logged.with("set safety_margin to").len() == 2);
+            // Not sooner, or a renewal could save the lease before the callback has returned.
+            switch.mend();
+        });
     });
 }
 
@@ -190,7 +135,6 @@ fn an_instance_with_a_stuck_callback_is_unhealthy_and_yields_until_that_returns(
         for_both(&[None], |program| {
             let (unblock, stuck) = blocking();
             let (on_promote, on_demote) = if name == "on_promote" { (stuck, None) } else { (None, stuck) };
-            // It wins again between the safety margin and the end of the grace period.
             let program = Program { ttl: SAFE_TTL, grace_period: 1000 * MS, ..program };
             let one = Program { on_promote, on_demote, ..program.clone() }.start();
             let first = one.promoted();

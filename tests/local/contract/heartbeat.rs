@@ -49,28 +49,6 @@ fn a_job_that_never_returns_asks_for_a_restart_and_needs_none_if_it_wakes_up() {
 }
 
 #[test]
-fn a_first_term_logs_a_start_that_is_too_slow_for_later_terms() {
-    in_own_process(|| {
-        let logged = warnings();
-        // Only the first warm-up is longer than its heartbeat.
-        side_by_side([(10 * MS, 50 * MS), (HOUR, Duration::ZERO)], |(heartbeat, warm_up)| {
-            for_both(&[None], |program| {
-                let instance = Program { heartbeat, wait: HOUR, has_on_promote: false, ..program }.start();
-                let leadership = instance.leads();
-                thread::sleep(warm_up);
-                leadership.alive();
-                instance.handle.stop().expect("a clean stop");
-            });
-        });
-        assert_eq!(
-            logged.with("later terms will fail").len(),
-            2,
-            "once for each handle, and only after a warm-up"
-        );
-    });
-}
-
-#[test]
 fn a_job_may_move_to_another_thread_and_sleep_there() {
     fn alive_on_a_short_thread(leadership: &Leadership) {
         thread::scope(|scope| scope.spawn(|| leadership.alive()).join().expect("no panic"));
@@ -114,34 +92,34 @@ fn a_job_may_move_to_another_thread_and_sleep_there() {
 }
 
 #[test]
-fn a_job_is_watched_only_once_it_has_been_started() {
+fn a_shards_job_is_not_watched_while_its_on_promote_waits_for_anothers() {
+    let (unblock, blocked) = unbounded::<()>();
+    let shards = Shards::builder(MemoryStore::new(), "job", ["a"])
+        .ttl(HOUR)
+        .heartbeat(HEARTBEAT)
+        .on_promote(move |_, leadership| {
+            while blocked.recv_timeout(10 * MS).is_err_and(|error| error.is_timeout()) {
+                leadership.alive();
+            }
+        })
+        .start()
+        .expect("valid options");
+    eventually(CAP, || shards.leadership("a").ok_or("it does not lead"));
+    shards.add("b").expect("a valid name");
+    let waiting = eventually(CAP, || shards.leadership("b").ok_or("it does not lead"));
+
+    thread::sleep(HEARTBEAT + 200 * MS);
+    assert!(waiting.is_valid());
+    drop(unblock);
+}
+
+#[test]
+fn a_job_on_the_users_own_thread_is_watched_from_the_start_of_later_terms() {
     for_both(&[None], |program| {
-        let (gate, (unblock, on_demote)) = (Gate::new(), blocking());
-        let program = Program { ttl: SAFE_TTL, heartbeat: HEARTBEAT, ..program };
-        let instance = Program { on_promote: gated(&gate), on_demote, ..program }.start();
-
-        // A job that a callback starts is watched only if the program calls `alive()`. The first term does that,
-        // during its `on_promote`.
-        let first = instance.leads();
-        gate.hold(|| first.alive());
-        first.step_down();
-        let second = instance.leads();
-        let outlasts_the_heartbeat = || {
-            thread::sleep(HEARTBEAT + 200 * MS);
-            assert!(instance.handle.health().is_ok() && second.is_valid());
-        };
-
-        // The second term is not watched while its `on_promote` waits behind the blocked `on_demote`.
-        outlasts_the_heartbeat();
-
-        // Nor is it watched while its `on_promote` runs.
-        drop(unblock);
-        gate.hold(outlasts_the_heartbeat);
-
-        // Once `on_promote` has returned, the same silence ends the term.
-        while instance.next_call() != Call::Demote(second.token(), Reason::Silent) {}
-
-        // Let the third term's `on_promote` return, and prevent a fourth, which would block the final stop.
-        gate.hold(|| instance.handle.drain().expect("drained"));
+        let instance = Program { heartbeat: 50 * MS, has_on_promote: false, ..program }.start();
+        instance.leads().alive();
+        for _ in 0..2 {
+            assert!(matches!(instance.next_call(), Call::Demote(_, Reason::Silent)));
+        }
     });
 }

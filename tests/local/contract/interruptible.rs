@@ -48,7 +48,7 @@ fn an_overrun_says_that_the_interrupt_has_run_and_the_call_still_blocks() {
             assert_eq!(instance.handle.health(), Err(ErrorKind::Overrun));
             assert_describes_call(&instance.errors.recv_timeout(CAP).expect("an overrun").to_string());
         });
-        let overruns = logged.with("after its term ended");
+        let overruns = logged.with("after the term with token");
         assert!(!overruns.is_empty());
         overruns.iter().for_each(|overrun| assert_describes_call(overrun));
     });

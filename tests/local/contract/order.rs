@@ -25,10 +25,10 @@ fn quick_callbacks_see_even_the_shortest_term() {
 }
 
 #[test]
-fn a_term_that_was_released_during_a_backlog_reaches_only_callbacks_that_merely_notify() {
-    for_both(&[None, Some(false)], |program| {
+fn a_term_that_was_released_during_a_backlog_reaches_callbacks_that_only_notify() {
+    for_both(&[Some(false)], |program| {
         let (unblock, on_demote) = blocking();
-        let instance = Program { ttl: SAFE_TTL, wait: LONG_PAUSE, on_demote, ..program.clone() }.start();
+        let instance = Program { ttl: SAFE_TTL, wait: LONG_PAUSE, on_demote, ..program }.start();
         let first = instance.promoted();
         first.step_down();
         let missed = instance.leads();
@@ -36,10 +36,8 @@ fn a_term_that_was_released_during_a_backlog_reaches_only_callbacks_that_merely_
         let last = instance.leads();
         drop(unblock);
         assert_eq!(instance.next_call(), Call::Demote(first.token(), Reason::SteppedDown));
-        if program.waits == Some(false) {
-            assert_eq!(instance.next_call(), Call::Promote(missed.token()));
-            assert_eq!(instance.next_call(), Call::Demote(missed.token(), Reason::SteppedDown));
-        }
+        assert_eq!(instance.next_call(), Call::Promote(missed.token()));
+        assert_eq!(instance.next_call(), Call::Demote(missed.token(), Reason::SteppedDown));
         assert_eq!(instance.next_call(), Call::Promote(last.token()));
     });
 }
@@ -57,8 +55,8 @@ fn a_panic_in_on_promote_fails_the_term_and_on_demote_follows() {
 }
 
 #[test]
-fn a_panic_in_on_demote_is_reported_even_during_a_stop() {
-    for_both(&[None, Some(false)], |program| {
+fn a_panic_in_a_notification_is_reported_even_during_a_stop() {
+    for_both(&[Some(false)], |program| {
         let instance = Program { on_demote: code(|_, _| panic!("as planned")), ..program.clone() }.start();
         instance.promoted();
         instance.handle.stop().expect("a clean stop");

@@ -38,7 +38,7 @@ fn an_instance_leads_and_is_healthy_again_after_a_fault_in_any_of_its_code() {
     side_by_side(cases, |(place, fault)| {
         for_both(&WAITS, |program| {
             let program = Program { ttl: SAFE_TTL, grace_period: GRACE_PERIOD, ..program };
-            let is_awaited = program.waits == Some(true);
+            let is_awaited = program.waits != Some(false);
             let instance = match place {
                 "on_promote" => Program { on_promote: once(fault), ..program },
                 "on_demote" => {

@@ -25,7 +25,7 @@ fn a_callback_or_the_leader_work_can_stop_its_instance() {
             // A callback that is not awaited may exit the process next.
             assert_eq!(
                 lease_remaining.is_zero(),
-                caller != "lead" && program.waits != Some(true),
+                caller != "lead" && program.waits == Some(false),
                 "{caller}"
             );
             if let Handle::Elector(elector) = &*instance.handle {
@@ -34,9 +34,6 @@ fn a_callback_or_the_leader_work_can_stop_its_instance() {
             }
             instance.handle.stop().expect("a clean stop");
             assert_eq!((instance.calls.len(), program.lease()), (2, None), "{caller}");
-            if caller != "lead" && program.waits.is_none() {
-                assert!(instance.next_error(ErrorKind::Overrun).contains("a callback called stop()"));
-            }
         });
     });
 }
@@ -62,8 +59,8 @@ fn a_callback_can_step_down_and_is_called_again_in_the_next_term() {
 }
 
 #[test]
-fn a_thread_that_on_demote_waits_for_can_drain_its_instance() {
-    for_both(&[None, Some(false)], |program| {
+fn a_thread_that_a_notification_waits_for_can_drain_its_instance() {
+    for_both(&[Some(false)], |program| {
         let (job, on_demote) = blocking();
         let program = Program { ttl: SAFE_TTL, on_demote, ..program };
         let instance = program.start();

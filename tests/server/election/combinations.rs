@@ -38,12 +38,10 @@ const WAYS: [Way; 10] = {
 enum Setting {
     Defaults,
     Heartbeat,
-    /// `wait_for_callbacks(true)`.
-    Awaited,
     /// `wait_for_callbacks(false)`.
     Notifying,
     Strict,
-    /// A heartbeat, awaited callbacks, and every option that is not listed here.
+    /// A heartbeat, and every option that is not listed here.
     Rest,
 }
 
@@ -99,7 +97,8 @@ fn check(program: &Program, fault: Fault) -> Option<IdleLeader> {
     }
     program.wait_for_steps();
 
-    if matches!(fault, Fault::None | Fault::PromoteHangs) {
+    // The heartbeat watches `on_promote`.
+    if fault == Fault::None || (fault == Fault::PromoteHangs && program.setting != Setting::Rest) {
         assert!(term.is_valid(), "it keeps its term");
         assert!(first.is_healthy());
     }
@@ -112,15 +111,16 @@ fn check(program: &Program, fault: Fault) -> Option<IdleLeader> {
 /// The cases in which nobody does the job, because a healthy program makes the same calls.
 fn warning_in_place_of_the_job(program: &Program, fault: Fault) -> Option<&'static str> {
     match (fault, program.way) {
-        // It may be a warm-up. This is the text of the repeated warning.
+        (Fault::PromoteHangs, _) if program.setting == Setting::Rest => None,
+        // It may be a warm-up.
         (Fault::PromoteHangs, Way::Lead | Way::Run | Way::Every | Way::Service | Way::Shards) => {
-            Some("nobody does the job until it returns; set heartbeat and call alive()")
+            (program.setting != Setting::Notifying).then_some("nobody does the job; with a heartbeat")
         }
         // It may be the job itself.
         (Fault::PromoteHangs, Way::Spawn | Way::Callbacks) => Some("on_promote has not returned"),
         // The program has said that `on_promote` starts no job.
         (Fault::DemoteHangs, Way::Spawn | Way::Callbacks) if program.setting == Setting::Notifying => {
-            Some("on_demote is still running")
+            Some("on_demote has not returned")
         }
         _ => None,
     }
@@ -135,7 +135,7 @@ fn a_healthy_program_keeps_its_term_and_does_its_job() {
 #[test]
 #[ignore = "slow"]
 fn a_healthy_program_does_so_with_the_other_settings_too() {
-    cross(&[Setting::Defaults, Setting::Awaited, Setting::Strict].map(|setting| (setting, Fault::None)));
+    cross(&[Setting::Defaults, Setting::Strict].map(|setting| (setting, Fault::None)));
 }
 
 #[test]
@@ -186,8 +186,7 @@ fn an_interruptible_call_ends_with_its_term() {
 #[test]
 #[ignore = "slow"]
 fn an_interruptible_call_does_so_with_the_other_settings_too() {
-    for setting in [Setting::Heartbeat, Setting::Awaited, Setting::Notifying, Setting::Strict, Setting::Rest]
-    {
+    for setting in [Setting::Heartbeat, Setting::Notifying, Setting::Strict, Setting::Rest] {
         interrupt_each_way(setting);
     }
 }

@@ -12,7 +12,6 @@ mod lease_prefix;
 mod lost_lease;
 mod one_leader;
 mod shards;
-mod slow_notification;
 pub(crate) mod standbys;
 mod stopping;
 mod succession;

@@ -9,7 +9,8 @@ use super::super::chance::Seed;
 use super::liveness::{CHECK_INTERVAL, Liveness};
 use crate::base::Instant;
 use crate::election::model::{
-    Action, DataSetId, Group, InstanceId, LeaseOperation, Options, Reason, RenewErrorPolicy, Timing, look,
+    Action, DataSetId, Group, Hold, InstanceId, LeaseOperation, Options, Reason, RenewErrorPolicy, Timing,
+    look,
 };
 use crate::election::rules::machine::{
     Effect, ElectionActivity, Input, Machine, Moment, Participant, UserCodeState,
@@ -37,8 +38,8 @@ pub(super) struct Fleet {
     pub(super) broken: Option<(Range<usize>, Duration)>,
     /// The shards whose work runs even there.
     pub(super) spared: Range<u64>,
-    /// Whether the work is started by callbacks, so that the machines know only its guard.
-    pub(super) is_guarded: bool,
+    /// What the machines know of the work.
+    pub(super) hold: Hold,
     /// The longest time for which a lease command waits to be sent, as behind a long pipeline.
     pub(super) lease_delay: Duration,
     pub(super) liveness: Liveness,
@@ -104,7 +105,7 @@ impl Fleet {
             unacquirable: None,
             broken: None,
             spared: 0..0,
-            is_guarded: random.below(2) == 0,
+            hold: if random.below(2) == 0 { Hold::Callbacks } else { Hold::LeaderWork },
             lease_delay: Duration::ZERO,
             liveness: Liveness::default(),
             terms: 0,
@@ -185,7 +186,7 @@ impl Fleet {
             let terms: Vec<_> =
                 running.map(|(name, it)| ((who, Arc::clone(name), it.number), it.token)).collect();
             terms.iter().for_each(|(address, token)| {
-                self.input_at(at, address, Input::WorkReturned { token: *token, has_failed: true });
+                self.end_work_at(at, address, *token, Input::JobFailed { token: *token });
             });
         }
     }
@@ -409,23 +410,22 @@ impl Fleet {
         self.at(at, address.0, move |fleet| fleet.handle(&address, input));
     }
 
-    fn handle(&mut self, address: &Address, input: Input) {
-        let (now, is_guarded, mut effects) = (self.moment(), self.is_guarded, Vec::new());
-        let Some(election) = self.election(address) else { return };
-        election.works &= !matches!(input, Input::WorkReturned { token, .. } if token == election.token);
-        let job = UserCodeState {
-            alive_at: now.at,
-            is_guarded: is_guarded && election.works,
-            has_callbacks: false,
-            starting_until: None,
-        };
-        // Only leader work can fail.
-        let input = match input {
-            Input::WorkStarted { .. } | Input::WorkReturned { has_failed: false, .. } if is_guarded => {
-                Input::Tick
+    /// Lets the work of this term return, and tells the machine so with this input.
+    fn end_work_at(&mut self, at: Instant, address: &Address, token: u64, input: Input) {
+        let address = address.clone();
+        self.at(at, address.0, move |fleet| {
+            if let Some(election) = fleet.election(&address) {
+                election.works &= token != election.token;
             }
-            input => input,
-        };
+            fleet.handle(&address, input);
+        });
+    }
+
+    fn handle(&mut self, address: &Address, input: Input) {
+        let (now, hold, mut effects) = (self.moment(), self.hold, Vec::new());
+        let Some(election) = self.election(address) else { return };
+        let job =
+            UserCodeState { alive_at: now.at, hold: election.works.then_some(hold), starting_until: None };
         election.machine.handle(now, job, input, &mut effects);
         let (alarm, activity) = (election.machine.wake_at(), election.machine.activity(now.at));
         if std::mem::replace(&mut election.alarm, alarm) != alarm && alarm != Instant::NEVER {
@@ -448,13 +448,10 @@ impl Fleet {
                     (election.token, election.deadline) = (token, deadline);
                     (election.leads, election.works) = (true, true);
                     self.check_promotion(address, token);
-                    self.handle(address, Input::WorkStarted { token });
                     match fails_after {
-                        Some(delay) => self.input_at(
-                            now.at + delay,
-                            address,
-                            Input::WorkReturned { token, has_failed: true },
-                        ),
+                        Some(delay) => {
+                            self.end_work_at(now.at + delay, address, token, Input::JobFailed { token })
+                        }
                         None => self.terms += 1,
                     }
                 }
@@ -464,11 +461,7 @@ impl Fleet {
                     let is_slow = self.now < self.instances[address.0].slow_until;
                     let ends_in = if is_slow { 2 * TTL } else { 100 * MS }.mul_f64(now.dice);
                     if reason != Reason::WorkFailed {
-                        self.input_at(
-                            now.at + ends_in,
-                            address,
-                            Input::WorkReturned { token, has_failed: false },
-                        );
+                        self.end_work_at(now.at + ends_in, address, token, Input::Tick);
                     }
                 }
                 _ => {}

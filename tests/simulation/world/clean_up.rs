@@ -1,59 +1,53 @@
-//! What a release waits for: callbacks, a service that is still starting, and the grace period of the work.
+//! What a release waits for: a reader of the channels, a service that is still starting, and the work.
 
 use super::super::chance::Chance;
-use super::super::instance::{JobCondition, PendingCallbacks};
+use super::super::instance::{JobCondition, Reader};
 use super::super::plan::{Conditions, MS, Nanos, nanos};
 use super::{Event, World};
 use crate::base::Instant;
-use crate::election::model::{Answer, Reason};
+use crate::election::model::{Action, Answer, Hold, Reason};
 use crate::election::rules::machine::Input;
 
-/// Callbacks without a guard.
+/// A reader of the three channels.
 impl<C: Chance> World<'_, C> {
-    /// Calls `on_demote`, which usually returns within the safety margin.
-    pub(super) fn call_on_demote(&mut self, who: usize) {
+    /// Sends the demotion, with which the reader is usually done in time.
+    pub(super) fn tell_reader(&mut self, who: usize) {
         let it = &mut self.instances[who];
         let ended_at = it.local(self.now);
-        let Some(callbacks) = &mut it.callbacks else { return };
+        let Some(reader) = &mut it.reader else { return };
         let timing = &it.settings.timing;
-        callbacks.awaited_until = ended_at + timing.safety_margin.min(timing.grace_period);
+        let limit = if reader.takes_demotion { timing.grace_period } else { timing.safety_margin };
+        reader.awaited_until = ended_at + limit.min(timing.grace_period);
 
-        let returned = Event::CallbacksReturned { who, life: it.life, token: callbacks.token };
-        let takes = self.chance.reaction(who, it.turns + 1, nanos(timing.safety_margin));
-        self.push(takes, returned);
+        let is_done = Event::ReaderIsDone { who, life: it.life, token: reader.token };
+        let takes = self.chance.reaction(who, it.turns + 1, nanos(limit));
+        // After the last fault no reader is slow.
+        self.push(if self.now + takes > self.plan.quiet_at { takes.min(MS) } else { takes }, is_done);
     }
 
-    pub(super) fn callbacks_returned(&mut self, who: usize, life: u64, token: u64) {
+    pub(super) fn reader_is_done(&mut self, who: usize, life: u64, token: u64) {
         let it = &mut self.instances[who];
-        if it.life == life && it.callbacks.is_some_and(|callbacks| callbacks.token == token) {
-            it.callbacks = None;
+        if it.life == life && it.reader.is_some_and(|reader| reader.token == token) {
+            it.reader = None;
+            it.free_at = it.free_at.max(self.now);
             self.tell(who, Input::Tick);
         }
     }
 
-    /// A release waits one safety margin for the callbacks of its term, and then goes ahead.
+    /// A release gives the reader of its term its time, and then goes ahead.
     pub(super) fn check_release(&mut self, who: usize, released: u64) {
         let it = &self.instances[who];
-        if let Some(PendingCallbacks { token, awaited_until }) = it.callbacks
-            && token == released
-        {
-            self.checker.holds(self.now, it.local(self.now) >= awaited_until, || {
-                format!("instance {who} releases before its callbacks have had the safety margin")
-            });
-        }
-
-        // A win that arrives during a stop is released too, but it has begun no term.
-        if self.plan.conditions == Conditions::Calm
-            && let Some(demotion) = it.last_demotion
-            && demotion.token == released
-        {
-            // The clock can be slow by a hundredth. Threads and a request in flight add less than 20 ms.
-            let margin = nanos(it.settings.timing.safety_margin) / 100 * 102;
-            let latest = it.free_at.max(demotion.at + margin) + 20 * MS;
-            self.checker.holds(self.now, self.now <= latest, || {
-                format!("instance {who} waits for its callbacks beyond the safety margin")
-            });
-        }
+        let Some(Reader { awaited_until, .. }) = it.reader.filter(|reader| reader.token == released) else {
+            return;
+        };
+        self.checker.holds(self.now, it.local(self.now) >= awaited_until, || {
+            format!("instance {who} releases before its reader has had its time")
+        });
+        // Threads and a request in flight add less than 20 ms.
+        let latest = it.free_at.max(it.real(awaited_until)) + 20 * MS;
+        self.checker.holds(self.now, self.plan.conditions != Conditions::Calm || self.now <= latest, || {
+            format!("instance {who} waits too long for its reader")
+        });
     }
 }
 
@@ -64,7 +58,7 @@ impl<C: Chance> World<'_, C> {
         let it = &mut self.instances[who];
         let limit = it.local(self.now) + it.ttl();
         let Some(work) = &mut it.work else { return };
-        if it.settings.is_guarded || work.is_leaving {
+        if it.settings.ends_in_callback || work.is_leaving {
             return;
         }
         work.starting_until = Some(limit);
@@ -90,6 +84,9 @@ impl<C: Chance> World<'_, C> {
         let now = it.local(self.now);
         let Some(work) = it.work.as_mut().filter(|work| work.token == token) else { return };
         work.is_leaving = true;
+        work.may_lose_lease = reason.is_failure()
+            || matches!(reason, Reason::Resigned | Reason::Lost)
+            || work.hung_since().is_some();
         work.grace_from = match work.starting_until {
             Some(limit) if reason == Reason::SteppedDown => limit.max(now),
             _ => now,
@@ -110,15 +107,45 @@ impl<C: Chance> World<'_, C> {
         self.push(takes, Event::Returned { who, life: it.life, token });
     }
 
-    /// A postponed grace period begins when the start returns, the instance stops, or it knows that the lease is gone.
-    pub(super) fn begin_postponed_grace(&mut self, who: usize, input: &Input) {
+    /// Notes whatever lets the lease go although the work runs. A postponed grace period begins when the start returns,
+    /// the instance stops, or it knows that the lease is gone.
+    pub(super) fn note_limits(&mut self, who: usize, input: &Input) {
         let it = &mut self.instances[who];
         let now = it.local(self.now);
-        let has_expired = !it.awaits_answer && it.asked.is_some_and(|(_, at)| now >= at + it.ttl());
-        let is_lost = matches!(input, Input::Answer { result: Ok(Answer::Held(_) | Answer::Vacant), .. });
+        let was_restore =
+            it.asked.is_some_and(|(request, _)| matches!(request.action, Action::Restore { .. }));
+        let is_lost = match input {
+            Input::Answer { result: Ok(answer @ (Answer::Held(_) | Answer::Vacant)), .. } => {
+                was_restore || !answer.lacks_term_of(&it.id)
+            }
+            _ => false,
+        };
+        let must_hand_over = matches!(
+            input,
+            Input::JobFailed { .. } | Input::Answer { result: Ok(Answer::Renewed { resign: true, .. }), .. }
+        );
         let Some(work) = it.work.as_mut().filter(|work| work.is_leaving) else { return };
-        if work.starting_until.is_none() || matches!(input, Input::Stop) || has_expired || is_lost {
+        work.may_lose_lease |= is_lost || must_hand_over || work.hung_since().is_some();
+        if work.starting_until.is_none() || matches!(input, Input::Stop) || is_lost {
             work.grace_from = work.grace_from.min(now);
+        }
+    }
+
+    /// A job that is known to run holds the lease, unless one of its limits has passed.
+    pub(super) fn check_job_keeps_lease(&mut self, who: usize) {
+        let it = &self.instances[who];
+        let (Some(work), Some(machine)) = (it.work.filter(|work| work.is_leaving), &it.machine) else {
+            return;
+        };
+        let is_limited = it.settings.timing.is_grace_period_set || it.hold() != Some(Hold::LeaderWork);
+        let keeps_lease = machine.relies_on_lease();
+        if work.overran && is_limited {
+            self.checker
+                .holds(self.now, !keeps_lease, || format!("instance {who} keeps the lease beyond its limit"));
+        } else if !work.may_lose_lease && work.hung_since().is_none() {
+            self.checker.holds(self.now, keeps_lease, || {
+                format!("instance {who} lets the lease go while its job runs")
+            });
         }
     }
 

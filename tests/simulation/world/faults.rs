@@ -47,7 +47,7 @@ impl<C: Chance> World<'_, C> {
                 }
                 self.tell_in_order(who, Input::SetCandidate(false));
             }
-            FaultKind::StuckCallback(who) => self.callback_sticks(who),
+            FaultKind::StuckCallback(who) => self.tell_in_order(who, Input::SetBlocked(true)),
             FaultKind::PanickingCleanUp(who) => {
                 self.instances[who].clean_ups_panic_until = fault_ends;
                 self.tell(who, Input::StepDown { pause: Duration::ZERO });
@@ -173,7 +173,7 @@ impl<C: Chance> World<'_, C> {
                 self.start_process(who);
             }
             FaultKind::Drain { who, .. } => self.tell_in_order(who, Input::SetCandidate(true)),
-            FaultKind::StuckCallback(who) => self.stuck_callback_returns(who),
+            FaultKind::StuckCallback(who) => self.tell_in_order(who, Input::SetBlocked(false)),
             FaultKind::BrokenJobs { who, .. } => self.repair_jobs(who),
             FaultKind::PacketFaults(who, _) => self.instances[who].packet_faults = PacketFaults::default(),
             FaultKind::Deaf(who) => self.tell(who, Input::NotificationsRestored),

@@ -111,7 +111,7 @@ impl<C: Chance> World<'_, C> {
         {
             // The instances that could contend when the lease ended.
             let able = self.instances.iter().filter(|it| {
-                let rests = it.last_demotion.is_some_and(|Demotion { at, reason, .. }| {
+                let rests = it.last_demotion.is_some_and(|Demotion { at, reason }| {
                     reason != Reason::Stopped && at + nanos(it.settings.timing.wait) * 2 > since
                 });
                 it.machine.is_some()

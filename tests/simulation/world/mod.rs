@@ -4,7 +4,6 @@ mod clean_up;
 mod commands;
 mod faults;
 mod go;
-mod held_up;
 mod jobs;
 mod lease;
 mod lockouts;
@@ -130,14 +129,8 @@ enum Event {
         life: u64,
         token: u64,
     },
-    /// The callbacks of a term return.
-    CallbacksReturned {
-        who: usize,
-        life: u64,
-        token: u64,
-    },
-    /// The driver checks whether the work of this term still waits for a stuck notification.
-    WorkHeldUp {
+    /// A reader drops the demotion of this term.
+    ReaderIsDone {
         who: usize,
         life: u64,
         token: u64,
@@ -440,12 +433,7 @@ impl<C: Chance> World<'_, C> {
             Event::ComeBack { fault } => self.come_back(fault),
             Event::Timeout { who, life, op } => self.timeout(who, life, op),
             Event::Returned { who, life, token } => self.returned(who, life, token),
-            Event::CallbacksReturned { who, life, token } => self.callbacks_returned(who, life, token),
-            Event::WorkHeldUp { who, life, token } => {
-                if self.lives(who, life) && !self.postpone(who, |_| Event::WorkHeldUp { who, life, token }) {
-                    self.yield_held_up_term(who, token);
-                }
-            }
+            Event::ReaderIsDone { who, life, token } => self.reader_is_done(who, life, token),
             Event::ServiceStarted { who, life, token } => self.service_started(who, life, token),
             Event::JobConnects(job) => self.job_connects(job),
             Event::LeaseEnds { node } => self.expire_lease(node),

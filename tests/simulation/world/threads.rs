@@ -2,9 +2,7 @@
 
 use super::super::chance::{Chance, ExtraFault};
 use super::super::checker::Cause;
-use super::super::instance::{
-    Demotion, Duties, JobCondition, LastEvent, PendingCallbacks, Proof, Request, Work,
-};
+use super::super::instance::{Demotion, Duties, JobCondition, LastEvent, Proof, Reader, Request, Work};
 use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
 use crate::base::Instant;
@@ -46,8 +44,7 @@ impl<C: Chance> World<'_, C> {
         let it = &mut self.instances[who];
         it.life += 1;
         (it.machine, it.work, it.stopping, it.names_itself) = (None, None, None, false);
-        it.callbacks = None;
-        it.has_stuck_notification = false;
+        it.reader = None;
         it.awaits_answer = false;
         it.duties = Duties::default();
         it.switches.clear();
@@ -70,7 +67,7 @@ impl<C: Chance> World<'_, C> {
         }
         self.note(|| format!("{who}: {input:?} -> {out:?}"));
         self.see(who, &input);
-        self.begin_postponed_grace(who, &input);
+        self.note_limits(who, &input);
         self.apply(who, moment, out);
         self.check_no(who, &input);
         if was_leading {
@@ -78,6 +75,7 @@ impl<C: Chance> World<'_, C> {
         }
         self.check_verifies(who);
         self.check_overrun_is_reported(who);
+        self.check_job_keeps_lease(who);
         let it = &self.instances[who];
         self.checker.holds(now, !it.names_itself || it.proof.is_some(), || {
             format!("instance {who} names itself without leading")
@@ -92,11 +90,11 @@ impl<C: Chance> World<'_, C> {
     fn handle(&mut self, who: usize, moment: Moment, input: Input) -> Option<Vec<Effect>> {
         self.note_command(who, &input);
         let (it, mut out) = (&mut self.instances[who], Vec::new());
+        let hold = it.hold();
         let machine = it.machine.as_mut()?;
         let job = UserCodeState {
             alive_at: it.work.and_then(|work| work.hung_since()).unwrap_or(moment.at),
-            is_guarded: it.settings.is_guarded && it.work.is_some(),
-            has_callbacks: it.callbacks.is_some(),
+            hold,
             starting_until: it.work.and_then(|work| work.starting_until),
         };
         match self.plan.bug {
@@ -190,7 +188,7 @@ impl<C: Chance> World<'_, C> {
                 Effect::Send { op, action, until } => self.send(who, moment.at, op, action, until),
                 Effect::Shorten { op, until } => self.shorten(who, op, until),
                 Effect::Promoted { token, deadline, .. } => {
-                    follow_ups.extend(self.promoted(who, token, deadline));
+                    self.promoted(who, token, deadline);
                     self.plan_exit(who);
                     self.watch_lockout(who);
                     self.write_as_leader(who);
@@ -285,7 +283,7 @@ impl<C: Chance> World<'_, C> {
         self.push_at(due, Event::Timeout { who, life, op });
     }
 
-    pub(super) fn promoted(&mut self, who: usize, token: u64, until: Instant) -> Option<Input> {
+    pub(super) fn promoted(&mut self, who: usize, token: u64, until: Instant) {
         let now = self.now;
         self.check_deadline(who, Some(until));
         self.check_may_contend(who);
@@ -301,19 +299,17 @@ impl<C: Chance> World<'_, C> {
         self.checker.holds(now, fits, || format!("instance {who} is promoted after {:?}", it.last_event));
         it.last_event = LastEvent::Promoted(token);
         it.proof = Some(Proof { token, since: now, until });
-        it.callbacks =
-            it.settings.has_callbacks.then_some(PendingCallbacks { token, awaited_until: Instant::NEVER });
+        let reader = Reader { token, takes_demotion: it.turns % 2 == 0, awaited_until: Instant::NEVER };
+        it.reader = it.settings.has_reader.then_some(reader);
         let begins = it.settings.works;
         self.checker
             .holds(now, it.work.is_none(), || format!("instance {who} begins a term beside its old work"));
         if begins {
             it.work = Some(Work::new(token));
-            self.hold_up_work(who);
             self.strike_job(who);
             self.check_works(who);
         }
         self.check_proof(who);
-        (begins && !self.instances[who].settings.is_guarded).then_some(Input::WorkStarted { token })
     }
 
     /// Promise 5 across instances: the work of another instance may still run only if it has outlived its grace period, or if
@@ -368,10 +364,10 @@ impl<C: Chance> World<'_, C> {
         });
         let it = &mut self.instances[who];
         it.last_event = LastEvent::Nothing;
-        it.last_demotion = Some(Demotion { token, at: now, reason });
+        it.last_demotion = Some(Demotion { at: now, reason });
         it.duties.must_renew = false;
         self.end_work(who, token, reason);
-        self.call_on_demote(who);
+        self.tell_reader(who);
     }
 
     /// Ends the term that readers see, and checks that no other instance led at the same time.
@@ -435,18 +431,14 @@ impl<C: Chance> World<'_, C> {
         }
         if let Some(work) = &mut it.work
             && work.is_leaving
-            && it.settings.is_guarded
+            && it.settings.ends_in_callback
             && self.now < it.clean_ups_panic_until
         {
             work.condition = JobCondition::CleanUpPanicked;
             return;
         }
         (it.work, it.free_at) = (None, self.now);
-        let input = if it.settings.is_guarded {
-            Input::Tick
-        } else {
-            Input::WorkReturned { token, has_failed: true }
-        };
+        let input = if it.settings.ends_in_callback { Input::Tick } else { Input::JobFailed { token } };
         self.write(who, token);
         let lag = self.chance.lag(who, self.instances[who].turns);
         self.push(lag, Event::Turn { who, life, input });

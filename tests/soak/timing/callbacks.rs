@@ -36,17 +36,8 @@ fn without_any_option_callbacks_that_stop_in_100_ms_never_overlap() {
 }
 
 #[test]
-fn without_any_option_callbacks_that_stop_in_1500_ms_get_a_warning() {
-    act_as_instance();
-    let (server, mut journal) = (Server::start(), Journal::new());
-    let mut instance = start_instance(&server, "slow", &journal);
-    eventually(CAP, || jobs(&mut journal).pop().ok_or("no job"));
-    instance.close_stdin();
-    instance.finish();
-    let printed = instance.printed();
-    let warnings = Vec::from_iter(printed.lines().filter(|line| line.contains("WARN")));
-    assert!(matches!(warnings[..], [it] if it.contains("wait_for_callbacks(true)")), "{printed}");
-    println!("{}", warnings[0]);
+fn without_any_option_callbacks_that_stop_in_1500_ms_never_overlap() {
+    hand_over(&["slow"; 4], "fail", rounds(40, 2));
 }
 
 fn act_as_instance() {

@@ -56,7 +56,7 @@ impl Phase {
         }
         let phase = self.end_term(Reason::Stopped, step);
         let clean_up_limit = match &phase {
-            Self::Releasing(releasing) => releasing.clean_up_limit(step.timing),
+            Self::Releasing(releasing) if releasing.is_cleaning_up() => step.timing.grace_period,
             _ => Duration::ZERO,
         };
         step.candidacy.stop_by = Some(step.now + clean_up_limit + step.timing.release_limit());

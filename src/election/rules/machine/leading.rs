@@ -39,8 +39,6 @@ pub(super) struct Leading {
     /// A renewal has just found that the store lacks the lease or its record.
     must_restore: bool,
 
-    /// Whether leader work runs.
-    has_work: bool,
     /// When the job counts as hanging, unless it gives a sign of life first. Never without a heartbeat.
     silent_at: Instant,
 }
@@ -62,7 +60,6 @@ impl Leading {
             verify_at: Instant::NEVER,
             verified_at: None,
             must_restore: false,
-            has_work: false,
             silent_at: heartbeat_deadline(step.now, step.timing),
         }
     }
@@ -120,8 +117,7 @@ impl Leading {
     /// Asks the store to put the lease back. If that fails, the term ends, because Go instances do not wait for a lost lease.
     fn restore(&mut self, step: &mut Step<'_>) {
         self.expires_at = step.now + step.timing.ttl;
-        let attempt = step.requests.next_attempt();
-        let action = Action::Restore { token: self.token, attempt, rank: step.ranking.rank(step.now) };
+        let action = step.restore_action(self.token, self.deadline);
         step.send(action, self.deadline.min(step.now + step.timing.call_limit));
     }
 
@@ -225,7 +221,8 @@ impl Leading {
             pause,
             expires_at: self.expires_at,
             is_unexplained,
-            has_work: self.has_work,
+            deadline: self.deadline,
+            renew_at: self.renew_at,
             needs_verifying: self.verify_at != Instant::NEVER,
         };
         Releasing::after_term(&term, step)
@@ -256,17 +253,9 @@ impl Leading {
 
 /// News of the job, and doubts about the lease.
 impl Leading {
-    /// Tracks the leader work, ends the term if its job has failed, and plans an early renewal if the lease is in doubt.
+    /// Ends the term if its job has failed, and plans an early renewal if the lease is in doubt.
     pub(super) fn handle(mut self, input: &Input, step: &mut Step<'_>) -> Phase {
         match *input {
-            Input::WorkStarted { token } if token == self.token => self.has_work = true,
-            Input::WorkReturned { token, has_failed: false } if token == self.token => self.has_work = false,
-            // The releasing phase inherits `has_work`. It gets the input too, or it would wait for the work to return.
-            Input::WorkReturned { token, has_failed: true } if token == self.token => {
-                let pause = step.timing.wait;
-                let releasing = self.demote(Reason::WorkFailed, pause, step);
-                return releasing.handle(input, step);
-            }
             Input::JobFailed { token } if token == self.token => return self.end(Reason::WorkFailed, step),
             // The old deadline passed before the driver could apply the renewal.
             Input::RenewedTooLate => return self.end(Reason::Expired, step),
@@ -305,6 +294,6 @@ pub(super) fn next_renewal(sent_at: Instant, step: &Step<'_>) -> Instant {
 }
 
 /// When a job that was last alive at this time counts as hanging.
-fn heartbeat_deadline(alive_at: Instant, timing: &Timing) -> Instant {
+pub(super) fn heartbeat_deadline(alive_at: Instant, timing: &Timing) -> Instant {
     timing.max_silence.map_or(Instant::NEVER, |max_silence| alive_at + max_silence)
 }

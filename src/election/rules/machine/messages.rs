@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::base::Instant;
-use crate::election::model::{Action, Answer, InstanceId, Leader, Operation, Reason, Strictness};
+use crate::election::model::{Action, Answer, Hold, InstanceId, Leader, Operation, Reason, Strictness};
 use crate::redis::CallError;
 
 /// What happens to an election.
@@ -23,11 +23,7 @@ pub(crate) enum Input {
     NotificationsRestored,
     /// The lease seems to be gone, and an early renewal should find out.
     RenewNow,
-    /// Leader work runs for this term.
-    WorkStarted { token: u64 },
-    /// The leader work of this term has returned. If it has failed, this instance steps down.
-    WorkReturned { token: u64, has_failed: bool },
-    /// The job of this term has failed. Its leader work and guards may still have to end.
+    /// The job of this term has failed. It may still have to clean up.
     JobFailed { token: u64 },
     /// The clean-up of the last term will never finish. The term counts as failed, however it has ended.
     CleanUpFailed,
@@ -41,7 +37,7 @@ pub(crate) enum Input {
     StepDownFailed { pause: Duration },
     /// Switches contention on or off. Switching it off ends the present term.
     SetCandidate(bool),
-    /// A callback is stuck, or no longer is. Meanwhile this instance does not contend, but keeps a term that it has.
+    /// The callbacks' thread is stuck, or no longer is. Meanwhile this instance does not contend, but keeps a term that it has.
     SetBlocked(bool),
     /// The user ends the election.
     Stop,
@@ -99,10 +95,8 @@ pub(crate) struct Moment {
 pub(crate) struct UserCodeState {
     /// The job's last sign of life, or the present time if the job is not watched.
     pub(crate) alive_at: Instant,
-    /// Whether a guard holds the release back.
-    pub(crate) is_guarded: bool,
-    /// Whether callbacks without a guard have yet to return for the latest term.
-    pub(crate) has_callbacks: bool,
+    /// What holds the release back, if anything does.
+    pub(crate) hold: Option<Hold>,
     /// Set while a service is starting. That postpones the grace period of a step-down, at most until this time.
     pub(crate) starting_until: Option<Instant>,
 }
@@ -127,7 +121,7 @@ pub(crate) struct UnreleasedLease {
     pub(crate) token: Option<u64>,
     /// The latest expiry, counted from when the last request was sent.
     pub(crate) expires_at: Instant,
-    /// Whether the job still runs after a missed heartbeat or its grace period, so that no release was sent.
+    /// Whether the user's code still runs, so that no release was sent.
     pub(crate) work_runs: bool,
     /// Why the last release failed, if one was answered.
     pub(crate) error: Option<CallError>,

@@ -9,7 +9,7 @@ use servers::cases;
 
 use super::tests::CANDIDATE;
 use super::*;
-use crate::election::model::{HeldLease, LONGEST_TOKEN, Options, RenewErrorPolicy};
+use crate::election::model::{HeldLease, Hold, LONGEST_TOKEN, Options, RenewErrorPolicy};
 use crate::redis::{ErrorClass, Outcome};
 
 const MS: Duration = Duration::from_millis(1);
@@ -92,10 +92,8 @@ enum Happens {
     Input(Input),
     /// The answer to the operation in flight, if there is one.
     Answer(Result<Answer, CallError>),
-    /// Leader work begins in the last term, or returns.
-    Lead {
-        begins: bool,
-    },
+    /// The user's code takes or drops a guard.
+    Hold(Option<Hold>),
 }
 
 fn token() -> impl Strategy<Value = u64> {
@@ -120,6 +118,9 @@ fn answer() -> impl Strategy<Value = Result<Answer, CallError>> {
     ]
 }
 
+const HOLDS: [Option<Hold>; 5] =
+    [None, Some(Hold::LeaderWork), Some(Hold::Callbacks), Some(Hold::Reader), Some(Hold::UnreadDemotion)];
+
 fn step() -> impl Strategy<Value = RandomStep> {
     let input = prop_oneof![
         4 => Just(Input::Tick),
@@ -129,9 +130,7 @@ fn step() -> impl Strategy<Value = RandomStep> {
         1 => Just(Input::RenewNow),
         1 => (0..30_u64).prop_map(|highest| Input::FenceAhead { highest }),
         1 => Just(Input::NotificationsRestored),
-        2 => token().prop_map(|token| Input::WorkStarted { token }),
         1 => token().prop_map(|token| Input::JobFailed { token }),
-        2 => token().prop_map(|token| Input::WorkReturned { token, has_failed: true }),
         1 => Just(Input::RenewedTooLate),
         1 => duration().prop_map(|pause| Input::StepDown { pause }),
         1 => Just(Input::Stop),
@@ -140,7 +139,7 @@ fn step() -> impl Strategy<Value = RandomStep> {
     let happens = prop_oneof![
         4 => input.prop_map(Happens::Input),
         5 => answer().prop_map(Happens::Answer),
-        3 => prop::bool::weighted(0.8).prop_map(|begins| Happens::Lead { begins }),
+        3 => select(&HOLDS[..]).prop_map(Happens::Hold),
     ];
     let after = prop_oneof![
         2 => (0..500_u64).prop_map(|millis| After::Pause(Duration::from_millis(millis))),
@@ -190,7 +189,7 @@ proptest! {
     ) {
         let mut now = Moment { at: start, dice: 0.5 };
         let mut machine = Machine::new("me".into(), timing, CANDIDATE, now);
-        let mut job = UserCodeState { alive_at: start, is_guarded: false, has_callbacks: false, starting_until: None };
+        let mut job = UserCodeState { alive_at: start, hold: None, starting_until: None };
         let mut leads = None;
         for step in steps {
             now = Moment {
@@ -207,8 +206,10 @@ proptest! {
             let input = match step.happens {
                 Happens::Input(input) => input,
                 Happens::Answer(result) => Input::Answer { op: machine.requests.last_op, result },
-                Happens::Lead { begins: true } => Input::WorkStarted { token: machine.requests.last_won_token },
-                Happens::Lead { begins: false } => Input::WorkReturned { token: machine.requests.last_won_token, has_failed: true },
+                Happens::Hold(hold) => {
+                    job.hold = hold;
+                    Input::Tick
+                }
             };
             let (mut out, shown) = (Vec::new(), format!("{input:?}"));
             machine.handle(now, job, input, &mut out);

@@ -32,7 +32,8 @@ pub(super) struct Releasing {
     lease: OwnLease,
     /// The latest expiry of the lease.
     expires_at: Instant,
-    clean_up: CleanUpWait,
+    /// `None` once nothing holds the release back.
+    clean_up: Option<CleanUpWait>,
     /// When to send the next request: a renewal during the clean-up, and a release after it.
     send_at: Instant,
     /// Why the last release failed.
@@ -60,7 +61,10 @@ pub(super) struct TermSummary {
     pub(super) expires_at: Instant,
     /// The term has expired, and no error has said why. A renewal that is still in flight may.
     pub(super) is_unexplained: bool,
-    pub(super) has_work: bool,
+    /// Until when the lease is known to last, less the safety margin.
+    pub(super) deadline: Instant,
+    /// When the next regular renewal was due.
+    pub(super) renew_at: Instant,
     /// An early renewal was planned.
     pub(super) needs_verifying: bool,
 }
@@ -73,6 +77,7 @@ impl Releasing {
             reason: Some(term.reason),
             is_unexplained: term.is_unexplained,
             clean_up: CleanUpWait::begin(term, step),
+            send_at: clean_up::first_request_at(term, step),
             ..Self::without_term(term.token, step.now, term.expires_at)
         }
     }
@@ -87,7 +92,7 @@ impl Releasing {
             is_unexplained: false,
             lease: OwnLease::MayBeHeld,
             expires_at,
-            clean_up: CleanUpWait::default(),
+            clean_up: None,
             send_at: now,
             error: None,
             contend_at: now,
@@ -110,15 +115,19 @@ impl Releasing {
             return self.finish(step);
         }
 
-        // An expired lease needs no release. But a request in flight gets to say first what has become of the lease.
+        if self.is_cleaning_up() {
+            return self.advance_clean_up(step);
+        }
+        self.note_expiry(step);
+        if step.requests.is_idle() { self.release_or_finish(step) } else { Phase::Releasing(self) }
+    }
+
+    /// An expired lease needs no release. But a request in flight gets to say first what has become of the lease.
+    fn note_expiry(&mut self, step: &Step<'_>) {
         let is_known_expired = step.requests.is_idle() && step.now >= self.expires_at;
         if is_known_expired && self.lease == OwnLease::MayBeHeld {
             self.lease = OwnLease::Gone;
         }
-        if self.is_cleaning_up() {
-            return self.advance_clean_up(step);
-        }
-        if step.requests.is_idle() { self.release_or_finish(step) } else { Phase::Releasing(self) }
     }
 
     /// The step after the clean-up: sends the release if it is due, or leaves this phase if the lease is gone.
@@ -157,7 +166,7 @@ impl Releasing {
         step: &mut Step<'_>,
     ) -> Phase {
         if matches!(request.action, Action::Renew { .. } | Action::Restore { .. }) {
-            return self.renewal_answered(request.sent_at, result, step);
+            return self.renewal_answered(request, result, step);
         }
         match result {
             Ok(answer) => self.release_answered(answer, step),
@@ -235,7 +244,7 @@ impl Releasing {
             // The token is unknown if the answer to the attempt never arrived.
             token: (self.token != UNKNOWN_TOKEN).then_some(self.token),
             expires_at: self.expires_at,
-            work_runs: self.clean_up.is_job_stuck(),
+            work_runs: self.is_cleaning_up(),
             error: self.error.clone(),
         })
     }

@@ -5,13 +5,12 @@ mod slow_start;
 mod strict;
 
 use super::*;
-use crate::election::model::{Action, HeldLease, Leader, RenewErrorPolicy};
+use crate::election::model::{Action, HeldLease, Hold, Leader, RenewErrorPolicy};
 use crate::redis::{ErrorClass, Outcome};
 
 const MS: Duration = Duration::from_millis(1);
 pub(super) const CANDIDATE: Participant = Participant::Elector { is_candidate: true, priority: 0 };
-const NO_JOB: UserCodeState =
-    UserCodeState { alive_at: Instant::NEVER, is_guarded: false, has_callbacks: false, starting_until: None };
+const NO_JOB: UserCodeState = UserCodeState { alive_at: Instant::NEVER, hold: None, starting_until: None };
 
 /// ttl 1000, wait 1200, no jitter, safety margin 50, call limit 500, lead grace 300 ms.
 ///
@@ -25,6 +24,7 @@ const TIMING: Timing = Timing {
     call_limit: Duration::from_millis(500),
     renew_error: RenewErrorPolicy::Demote,
     grace_period: Duration::from_millis(300),
+    is_grace_period_set: true,
     max_silence: None,
 };
 
@@ -72,6 +72,13 @@ impl Scene {
         let out: Vec<String> = out.iter().map(shown).collect();
         assert_eq!(out, expected, "at {now} ms");
         self
+    }
+
+    /// The last guard is dropped.
+    #[track_caller]
+    fn returns(&mut self, now: u64, expected: &[&str]) -> &mut Self {
+        self.job.hold = None;
+        self.at(now, Input::Tick, expected)
     }
 
     /// Nothing is due before `at`; then comes the input that only time gives.
@@ -122,7 +129,8 @@ fn shown(output: &Effect) -> String {
                 format!("acquire attempt {attempt} floor {floor} by {}", until(by))
             }
             Action::Renew { token } => format!("renew {token} by {}", until(by)),
-            Action::Restore { token, .. } => format!("restore {token} by {}", until(by)),
+            Action::Restore { token, has_expired: false, .. } => format!("restore {token} by {}", until(by)),
+            Action::Restore { token, .. } => format!("take {token} back by {}", until(by)),
             Action::Release { token } => format!("release {token} by {}", until(by)),
             Action::RaiseFloor { floor } => format!("raise to {floor} by {}", until(by)),
             Action::Look => "look".into(),
@@ -229,7 +237,7 @@ fn leading(timing: Timing) -> Scene {
 /// The same, with leader work that runs from then on.
 fn leading_with_work(timing: Timing) -> Scene {
     let mut scene = leading(timing);
-    scene.at(10, Input::WorkStarted { token: 7 }, &[]);
+    scene.job.hold = Some(Hold::LeaderWork);
     scene
 }
 
@@ -246,6 +254,7 @@ mod candidacy;
 mod crowd;
 mod floor;
 mod guards;
+mod running_jobs;
 mod shard;
 
 mod resigning {
@@ -276,7 +285,7 @@ mod resigning {
             &["renewed until 1450", "demoted 7 resigned", "leader none", "renew 7 by 676"],
         );
         scene.answer(520, renewed(), &[]);
-        scene.at(700, Input::WorkReturned { token: 7, has_failed: false }, &["release 7 by 1200"]);
+        scene.returns(700, &["release 7 by 1200"]);
         scene.answer(710, Ok(Answer::Released), &["done"]);
         scene.looks(735).wakes(810, &["acquire attempt 2 floor 7 by 1310"]);
     }
@@ -296,7 +305,7 @@ mod heartbeat {
         scene.wakes(1010, &["overrun 7 since 710"]);
         scene.wakes(1500, &[]).wakes(2210, &["overrun 7 since 710"]);
         // It contends again one `wait` after the work has returned.
-        scene.at(3000, Input::WorkReturned { token: 7, has_failed: false }, &["done"]);
+        scene.returns(3000, &["done"]);
         scene.looks(3025).wakes(4200, &["acquire attempt 2 floor 7 by 4700"]);
     }
 
@@ -305,7 +314,7 @@ mod heartbeat {
         let mut scene = leading_with_work(WATCHED);
         scene.wakes(500, &["renew 7 by 950"]).answer(510, renewed(), &["renewed until 1450"]);
         scene.wakes(710, &["demoted 7 silent", "leader none"]);
-        scene.at(720, Input::WorkReturned { token: 7, has_failed: false }, &["release 7 by 1220"]);
+        scene.returns(720, &["release 7 by 1220"]);
         scene.answer(730, Ok(Answer::Released), &["done"]);
         scene.looks(755).wakes(1920, &["acquire attempt 2 floor 7 by 2420"]);
     }
@@ -648,11 +657,7 @@ mod contending {
     #[test]
     fn late_renewals_and_returned_work_mean_nothing_to_a_follower() {
         let mut scene = following(TIMING);
-        scene.at(20, Input::RenewedTooLate, &[]).at(
-            30,
-            Input::WorkReturned { token: 5, has_failed: true },
-            &[],
-        );
+        scene.at(20, Input::RenewedTooLate, &[]).at(30, Input::JobFailed { token: 5 }, &[]);
         scene.wakes(401, &["acquire attempt 2 floor 5 by 901"]);
     }
 }
@@ -856,7 +861,7 @@ mod leading_a_term {
     #[test]
     fn a_lease_that_protects_work_in_its_grace_period_is_renewed_after_a_reconnect() {
         let mut scene = leading(TIMING);
-        scene.at(20, Input::WorkStarted { token: 7 }, &[]);
+        scene.job.hold = Some(Hold::LeaderWork);
         scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 266"]).answer(
             110,
             renewed(),
@@ -872,8 +877,8 @@ mod leading_a_term {
         for result in [Ok(Answer::Vacant), unknown(), refused()] {
             let mut scene = leading_with_work(TIMING);
             scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 266"]);
-            scene.answer(110, Ok(Answer::Vacant), &[]);
-            scene.at(200, Input::WorkReturned { token: 7, has_failed: false }, &["release 7 by 700"]);
+            scene.answer(110, Ok(Answer::Vacant), &["restore 7 by 276"]).answer(120, Ok(Answer::Vacant), &[]);
+            scene.returns(200, &["release 7 by 700"]);
             scene.answer(205, result, &["done", "stopped"]);
         }
     }
@@ -1241,7 +1246,7 @@ mod lead_work {
         let mut scene = leading_with_work(LONGER);
         scene.at(100, step_down(2000), &["demoted 7 stepped_down", "leader none", "renew 7 by 300"]);
         scene.answer(110, renewed(), &[]);
-        scene.at(250, Input::WorkReturned { token: 7, has_failed: true }, &["release 7 by 750"]);
+        scene.returns(250, &["release 7 by 750"]);
         scene.answer(260, Ok(Answer::Released), &["done"]);
     }
 
@@ -1256,7 +1261,7 @@ mod lead_work {
         );
         scene.answer(620, unknown(), &[]).wakes(670, &["renew 7 by 870"]);
         scene.answer(680, misconfigured(), &[]).wakes(730, &["renew 7 by 930"]);
-        scene.at(740, Input::WorkReturned { token: 7, has_failed: true }, &[]);
+        scene.returns(740, &[]);
         scene.answer(750, renewed(), &["release 7 by 1250"]);
     }
 
@@ -1270,7 +1275,7 @@ mod lead_work {
         scene.wakes(1300, &[]);
         scene.wakes(1600, &["overrun 7 since 100"]).wakes(2800, &["overrun 7 since 100"]);
         let again = "acquire attempt 2 floor 7 by 3500";
-        scene.at(3000, Input::WorkReturned { token: 7, has_failed: true }, &["done", again]);
+        scene.returns(3000, &["done", again]);
     }
 
     #[test]
@@ -1279,19 +1284,16 @@ mod lead_work {
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(510, held("other", 9, 100), &["demoted 7 lost", "leader other 9"]);
         scene.wakes(810, &["overrun 7 since 510"]);
-        scene.at(
-            900,
-            Input::WorkReturned { token: 7, has_failed: true },
-            &["done", "acquire attempt 2 floor 9 by 1400"],
-        );
+        scene.returns(900, &["done", "acquire attempt 2 floor 9 by 1400"]);
     }
 
     #[test]
     fn that_returns_by_itself_ends_the_term_and_pauses_one_wait() {
         let mut scene = leading_with_work(TIMING);
+        scene.job.hold = None;
         scene.at(
             100,
-            Input::WorkReturned { token: 7, has_failed: true },
+            Input::JobFailed { token: 7 },
             &["demoted 7 lead_ended", "leader none", "release 7 by 600"],
         );
         scene.answer(110, Ok(Answer::Released), &["done"]);
@@ -1300,27 +1302,9 @@ mod lead_work {
     }
 
     #[test]
-    fn that_begins_as_its_term_expires_is_waited_for() {
-        let mut scene = leading(LONGER);
-        scene.wakes(600, &["renew 7 by 1140"]).answer(610, renewed(), &["renewed until 1740"]);
-        scene.at(
-            1740,
-            Input::WorkStarted { token: 7 },
-            &["demoted 7 expired", "leader none", "renew 7 by 1940"],
-        );
-        scene.answer(1750, renewed(), &[]);
-        scene.at(1800, Input::WorkReturned { token: 7, has_failed: true }, &["release 7 by 2300"]);
-        scene.answer(1810, Ok(Answer::Released), &["done"]);
-        // Whatever begins later is of no term.
-        scene.at(1811, Input::WorkStarted { token: 7 }, &[]);
-    }
-
-    #[test]
     fn of_another_term_is_none_of_this_ones_business() {
         let mut scene = leading_with_work(TIMING);
-        scene
-            .at(100, Input::WorkReturned { token: 6, has_failed: true }, &[])
-            .wakes(500, &["renew 7 by 950"]);
+        scene.at(100, Input::JobFailed { token: 6 }, &[]).wakes(500, &["renew 7 by 950"]);
     }
 
     #[test]
@@ -1337,7 +1321,7 @@ mod lead_work {
         let mut scene = leading_with_work(LONGER);
         scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 300"]);
         scene.answer(110, renewed(), &[]);
-        scene.at(300, Input::WorkReturned { token: 7, has_failed: true }, &["release 7 by 800"]);
+        scene.returns(300, &["release 7 by 800"]);
         scene.answer(310, Ok(Answer::Released), &["done", "stopped"]);
     }
 }

@@ -2,9 +2,9 @@
 //!
 //! `select!` keeps no order between channels. So the first two show only the present state, and at most one of them holds
 //! an entry. All three disconnect when the election ends.
+//!
+//! A reader that has taken a promotion may have started a job, so its demotion holds the lease until it is dropped.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, TrySendError, bounded};
@@ -22,19 +22,8 @@ const UNREAD_LIMIT: Duration = Duration::from_secs(2);
 /// The user's ends of the three channels.
 pub(crate) struct EventReceivers {
     pub(crate) promote: Receiver<Leadership>,
-    demote: Receiver<Demotion>,
+    pub(crate) demote: Receiver<Demotion>,
     pub(crate) error: Receiver<Error>,
-    /// Whether the user has asked for `demote`.
-    wants_demotions: Arc<AtomicBool>,
-}
-
-impl EventReceivers {
-    /// Hands out the channel of demotions, and notes that the program uses it. Only such a program is warned when a
-    /// promotion replaces a demotion that it has not read.
-    pub(crate) fn demotions(&self) -> Receiver<Demotion> {
-        self.wants_demotions.store(true, Ordering::Relaxed);
-        self.demote.clone()
-    }
 }
 
 /// Creates the three channels, and returns the driver's ends and the user's ends. `group` is only for the log.
@@ -44,7 +33,7 @@ pub(crate) fn elector_channels(group: &str) -> (EventSenders, EventReceivers) {
         promote: LatestEntries::new(1),
         error: LatestEntries::new(ERROR_CAPACITY),
         group: group.to_owned(),
-        wants_demotions: Arc::default(),
+        term: None,
         was_promotion_received: false,
         missed_demotion_warning: log::WarningFlag::default(),
         has_read_promotions: false,
@@ -54,7 +43,6 @@ pub(crate) fn elector_channels(group: &str) -> (EventSenders, EventReceivers) {
         promote: channels.promote.receiver.clone(),
         demote: channels.demote.receiver.clone(),
         error: channels.error.receiver.clone(),
-        wants_demotions: Arc::clone(&channels.wants_demotions),
     };
     (EventSenders::new(channels), receivers)
 }
@@ -65,8 +53,8 @@ struct ElectorChannels {
     promote: LatestEntries<Leadership>,
     error: LatestEntries<Error>,
     group: String,
-    /// Whether the program has asked for the channel of demotions.
-    wants_demotions: Arc<AtomicBool>,
+    /// The present term.
+    term: Option<Leadership>,
     /// Whether the user received the promotion of the last term that has ended.
     was_promotion_received: bool,
     missed_demotion_warning: log::WarningFlag,
@@ -82,9 +70,10 @@ impl EventSink for ElectorChannels {
         match event {
             Event::Promoted(leadership) => {
                 if let Some(missed) = self.demote.take_unread() {
-                    self.warn_of_missed_demotion(&missed);
+                    self.warn_of_missed_demotion(&missed, leadership);
                 }
-                self.promote.push(leadership.clone());
+                self.promote.push(leadership.for_job());
+                self.term = Some(leadership.clone());
                 if self.has_read_promotions {
                     self.read_by = leadership.since() + UNREAD_LIMIT;
                 }
@@ -94,11 +83,23 @@ impl EventSink for ElectorChannels {
                 self.was_promotion_received = unread_promotion.is_none();
                 self.has_read_promotions |= self.was_promotion_received;
                 self.read_by = Instant::NEVER;
-                self.demote.push(demotion.clone());
+
+                let mut demotion = demotion.clone();
+                match self.term.take() {
+                    Some(term) if self.was_promotion_received => demotion.hold = term.hold_for_reader(),
+                    // The driver gives the machine another input anyway.
+                    Some(term) => _ = term.dismiss_reader(),
+                    None => {}
+                }
+                self.demote.push(demotion);
             }
             Event::Error(error) => self.error.push(error.clone()),
             Event::LeaderChanged(_) | Event::Missed { .. } | Event::Stopped => {}
         }
+    }
+
+    fn has_unread_demotion(&self) -> bool {
+        !self.demote.receiver.is_empty()
     }
 
     fn check_at(&self) -> Instant {
@@ -121,8 +122,8 @@ impl EventSink for ElectorChannels {
 
 impl ElectorChannels {
     /// Warns once if the program may have started a job on a promotion, and needed this demotion to stop it.
-    fn warn_of_missed_demotion(&mut self, missed: &Demotion) {
-        let may_need_it = self.was_promotion_received && self.wants_demotions.load(Ordering::Relaxed);
+    fn warn_of_missed_demotion(&mut self, missed: &Demotion, next_term: &Leadership) {
+        let may_need_it = self.was_promotion_received && next_term.has_reader();
         if !may_need_it || !self.missed_demotion_warning.is_first() {
             return;
         }

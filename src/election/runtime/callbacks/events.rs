@@ -32,6 +32,10 @@ const FIRST_CLEANUP: usize = 16;
 pub(super) trait EventSink: Send {
     fn send(&mut self, event: &Event);
 
+    fn has_unread_demotion(&self) -> bool {
+        false
+    }
+
     /// When [`check_reader`](Self::check_reader) is due.
     fn check_at(&self) -> Instant {
         Instant::NEVER
@@ -118,6 +122,11 @@ impl EventSenders {
         for subscription in &mut self.subscriptions {
             subscription.offer(event);
         }
+    }
+
+    /// Whether a demotion is still in an elector's channel of demotions.
+    pub(crate) fn has_unread_demotion(&self) -> bool {
+        self.forward.has_unread_demotion()
     }
 
     /// When [`check_reader`](Self::check_reader) is due.
@@ -229,7 +238,7 @@ mod tests {
 
     fn demoted(token: u64) -> Event {
         let at = Instant::from_millis(0);
-        Event::Demoted(Demotion { token, reason: Reason::Lost, at, deadline: at })
+        Event::Demoted(Demotion::new(token, Reason::Lost, at, at))
     }
 
     fn leader(token: u64) -> Event {

@@ -16,21 +16,21 @@ use crossbeam_channel::Sender;
 
 use super::send_queue::{Purpose, QueuedOperation};
 use crate::base::{Instant, log, random};
-use crate::election::leadership::{Event, LeaseUse, SharedState};
+use crate::election::leadership::{Event, LeaseState, LeaseUse, SharedState};
 use crate::election::model::{
-    Answer, Demotion, Error, ErrorKind, Group, InstanceId, Leader, LeaseOperation, Operation, Reason, Timing,
+    Answer, Demotion, Error, ErrorKind, Group, Hold, InstanceId, Leader, LeaseOperation, Operation, Reason,
+    Timing,
 };
 use crate::election::rules::machine::{
     Effect, ElectionActivity, Input, Machine, Moment, Participant, UserCodeState,
 };
 use crate::election::runtime::callbacks::events::EventSenders;
 use crate::election::runtime::callbacks::queue::{CallQueue, TermCall};
-use crate::election::runtime::callbacks::rules::CallbackWait;
 use crate::election::runtime::commands::ElectionId;
 use crate::election::runtime::handle::ElectionHandle;
 use crate::election::runtime::warnings::Topic;
 use crate::election::runtime::work::WorkKind;
-use crate::election::runtime::work::clean_up::{CleanUp, Cleaner, LeaseEnd};
+use crate::election::runtime::work::clean_up::CleanUp;
 use crate::election::store::CallError;
 
 /// What differs between the elections of one runtime.
@@ -58,8 +58,6 @@ pub(crate) struct Election {
 
     // The user's job.
     term: AnnouncedTerm,
-    /// Whether leader work is running, even if its term has ended.
-    is_work_running: bool,
     /// Set while a rebalanced shard's service is still starting. Its grace period is postponed until then at most.
     starting_until: Option<Instant>,
 
@@ -77,8 +75,8 @@ pub(crate) struct Election {
     events: EventSenders,
     /// `None` without `on_promote` and `on_demote`.
     calls: Option<Arc<CallQueue>>,
-    /// The latest term, until its callbacks have returned.
-    pending_callbacks: Option<TermCall>,
+    /// The present term's promotion, which its demotion must follow.
+    promotion: Option<TermCall>,
     /// The last leader that `on_new_leader` was given.
     reported_leader: Option<Leader>,
     /// The callers of `step_down()` and `set_candidate(false)` that wait for the release.
@@ -109,16 +107,16 @@ enum AnnouncedTerm {
     },
     Demoted {
         clean_up: Arc<CleanUp>,
-        /// Whether the clean-up of leader work or guards has yet to be finished.
-        awaits_work: bool,
+        /// Whether the clean-up has yet to be finished.
+        is_open: bool,
     },
 }
 
 /// What the machine has decided after one input.
 struct MachineDecision {
     decided_at: Instant,
-    /// Whether a guard existed at that moment.
-    is_guarded: bool,
+    /// What held the lease at that moment.
+    hold: Option<Hold>,
     effects: Vec<Effect>,
 }
 
@@ -152,7 +150,6 @@ impl Election {
             machine,
             stage: ElectionStage::New,
             term: AnnouncedTerm::None,
-            is_work_running: false,
             starting_until: None,
             sent_at: now.at,
             successor_of: None,
@@ -160,7 +157,7 @@ impl Election {
             release_outcome: Ok(()),
             events: setup.events,
             calls,
-            pending_callbacks: None,
+            promotion: None,
             reported_leader: None,
             release_waiters: Vec::new(),
             on_activity: setup.on_activity,
@@ -177,7 +174,7 @@ impl Election {
         self.note_input(&input);
 
         let decision = self.decide(now, input);
-        self.finish_clean_up_if_done(decision.is_guarded);
+        self.finish_clean_up_if_done(decision.hold);
         if is_answer {
             self.clear_obstacle_if_fixed();
         }
@@ -209,23 +206,25 @@ impl Election {
     /// Also tells other threads whether the lease is *in use*, which it is from a promotion to the end of the clean-up.
     fn decide(&mut self, now: Moment, input: Input) -> MachineDecision {
         let alive_at = self.check_heartbeat(now.at);
-        let has_callbacks = self.has_unguarded_callbacks();
         self.begin_grace_period_if_started();
         let was_in_use = self.machine.is_in_use();
 
-        // The machine must never release a lease that a guard relies on. So it runs under the lock that a new guard
-        // needs. `shared.decide` takes that lock, and returns the same `is_guarded` that it gives the closure.
+        // The machine must never release a lease that a guard relies on. So it runs under the lock that a new guard needs.
         let mut effects = Vec::new();
-        let is_guarded = self.shared.decide(|is_guarded| {
-            let job =
-                UserCodeState { alive_at, is_guarded, has_callbacks, starting_until: self.starting_until };
+        let is_unread = self.events.has_unread_demotion();
+        let refine = |hold: Hold| if hold == Hold::Reader && is_unread { Hold::UnreadDemotion } else { hold };
+        let hold = self.shared.decide(|hold| {
+            let job = UserCodeState { alive_at, hold: hold.map(refine), starting_until: self.starting_until };
             self.machine.handle(now, job, input, &mut effects);
-            // If this is false, `shared` refuses new guards.
-            self.machine.is_leading()
+            match (self.machine.is_leading(), self.machine.relies_on_lease()) {
+                (true, _) => LeaseState::Leading,
+                (false, true) => LeaseState::Kept,
+                (false, false) => LeaseState::NotKept,
+            }
         });
 
         self.publish_lease_use(was_in_use, now.at);
-        MachineDecision { decided_at: now.at, is_guarded, effects }
+        MachineDecision { decided_at: now.at, hold: hold.map(refine), effects }
     }
 
     /// Tells other threads if the machine has just begun a term or ended its clean-up. A caller that waits for a release
@@ -261,68 +260,47 @@ impl Election {
         self.handle.leader_work.kind() == Some(WorkKind::Chores)
     }
 
-    /// Whether callbacks have yet to return that may delay the release by the safety margin. Awaited callbacks hold a
-    /// guard instead.
-    fn has_unguarded_callbacks(&self) -> bool {
-        let Some(calls) = &self.calls else { return false };
-        self.pending_callbacks.is_some() && calls.rules.wait == CallbackWait::SafetyMargin
-    }
-
     /// Lets a postponed grace period begin, once the service has started or its leader work has returned.
     ///
     /// A service cannot be stopped while it is starting. So if its shard is rebalanced in that time, `starting_until`
     /// postpones the grace period.
     fn begin_grace_period_if_started(&mut self) {
-        let is_still_starting = self.is_work_running && !self.shared.has_service_started();
-        if !is_still_starting {
+        let is_still_starting =
+            || self.shared.has_guard(Hold::LeaderWork) && !self.shared.has_service_started();
+        if self.starting_until.is_some() && !is_still_starting() {
             self.starting_until = None;
         }
     }
 
-    /// Closes the clean-up of an ended term, once its leader work has returned and no guard is left (`is_guarded` is
-    /// false). Clears any overrun, so that `health()` recovers, and warns if the clean-up has outlasted the lease.
-    fn finish_clean_up_if_done(&mut self, is_guarded: bool) {
-        let AnnouncedTerm::Demoted { clean_up, awaits_work } = &mut self.term else { return };
-        let job_runs = self.is_work_running || is_guarded;
-        let has_just_finished = *awaits_work && !job_runs;
-        if !has_just_finished {
+    /// Closes the clean-up of an ended term, once the machine has stopped waiting for it. Warns if it has outlasted the
+    /// lease, since the next leader may have run the job beside it.
+    fn finish_clean_up_if_done(&mut self, hold: Option<Hold>) {
+        let AnnouncedTerm::Demoted { clean_up, is_open } = &mut self.term else { return };
+        // A stop gives up on a clean-up that still runs.
+        let is_done = !self.machine.is_in_use() && hold.is_none_or(Hold::is_reader);
+        if !(*is_open && is_done) {
             return;
         }
-        *awaits_work = false;
-        let clean_up = Arc::clone(clean_up);
+        *is_open = false;
 
-        self.shared.update_status(|status| status.overrun = None);
-        self.warn_if_late(&clean_up);
-    }
-
-    /// Warns if a job's clean-up has outlasted its lease, since the next leader may have run the job beside it. A term gets
-    /// one such warning, and its callbacks may have claimed it already.
-    fn warn_if_late(&self, clean_up: &CleanUp) {
-        if self.handle.ignores_late_work {
-            // Late work is harmless here: the task runner fences writes, and the command line stops commands in time.
-            return;
-        }
-        if let Some(took) = clean_up.duration_if_late(&self.shared)
-            && clean_up.claim_warning()
+        if hold == Some(Hold::Reader) {
+            let message = "the lease is released although the Demotion from on_demote() has not been dropped within the \
+                           grace period; drop it once the job has stopped, or raise grace_period if that takes longer";
+            self.handle.log_counted(Topic::KeptDemotion, &message);
+        } else if !self.handle.ignores_late_work
+            && let Some(warning) = clean_up.warning_if_late(&self.shared)
         {
-            let error = clean_up.error(Cleaner::Work, took);
-            // If one failed renewal ended the term during a run of a periodic job, also advise retrying renewals.
-            let error = self.shared.with_advice_for_run(error);
-            self.handle.log_counted(Topic::LateWork, &error);
+            self.handle.log_counted(Topic::LateWork, &warning);
         }
     }
 
-    /// Clears the lease's expiry time, because the lease was released or lost.
-    ///
-    /// If that time is still ahead, the term's clean-up keeps it, to judge later whether it has finished too late. In
-    /// strict mode, even a lost lease keeps the other instances from leading until then.
-    fn note_lease_end(&self, end: LeaseEnd) {
+    /// Clears the lease's expiry time, because the store no longer has the lease. If that time is still ahead, the term's
+    /// clean-up keeps it, since no other instance can lead until then.
+    fn note_vanished_lease(&self) {
         if let Some(clean_up) = self.term.clean_up() {
-            let planned_time_left = self.shared.lease_remaining(clean_up.token);
-            let has_ended_early = !planned_time_left.is_zero();
-            if has_ended_early {
-                let planned_end = Instant::now() + planned_time_left;
-                clean_up.lease_ended_early(end, planned_end);
+            let time_left = self.shared.lease_remaining(clean_up.token);
+            if !time_left.is_zero() {
+                clean_up.lease_vanished(Instant::now() + time_left);
             }
         }
         self.shared.set_lease_until(None);
@@ -466,7 +444,7 @@ impl Drop for Election {
         if let AnnouncedTerm::Promoted { token, .. } = self.term {
             let at = Instant::now();
             let clean_up = Arc::new(CleanUp::begin(token, Reason::Lost, at, self.timing));
-            self.queue_on_demote(Demotion { token, reason: Reason::Lost, at, deadline: at }, clean_up);
+            self.queue_on_demote(Demotion::new(token, Reason::Lost, at, at), clean_up);
         }
     }
 }

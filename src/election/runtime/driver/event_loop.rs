@@ -384,20 +384,14 @@ impl EventLoop {
         });
     }
 
-    /// Reports a callback that is stuck, and keeps all elections from contending until it returns.
+    /// Reports a callback that holds up other shards, and keeps all elections from contending while one is stuck.
     fn check_callbacks(&mut self) {
         let Some(calls) = &self.calls else { return };
         let progress = calls.check_progress();
         self.has_pending_calls = progress.needs_polling;
         if let Some((handle, error)) = progress.report {
-            handle.log(&error);
-            handle.record_error(&error);
             // The command is handled directly, because the driver could block if it sent to its own queue.
-            self.handle_command(handle.number, Command::SendErrorEvent(error));
-        }
-        if let Some((number, question)) = progress.question {
-            self.handle_command(number, question);
-            self.send_next_batch();
+            self.handle_command(handle.number, Command::ReportDelay(error));
         }
         if progress.is_stuck != self.is_blocked {
             self.set_blocked(progress.is_stuck);

@@ -6,7 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
-use crossbeam_channel::{bounded, unbounded};
+use crossbeam_channel::bounded;
 use servers::{Admin, CAP, Server, rounds, wait_until};
 
 use super::*;
@@ -14,8 +14,8 @@ use crate::base::{Instant, locked};
 use crate::election::leadership::{Event, Leadership};
 use crate::election::model::{Answer, Group, LeaseOperation, Options};
 use crate::election::runtime::{
-    CallbackWait, Command, ElectionHandle, ElectionSetup, EventReceivers, EventSenders, Participant, Runtime,
-    Settings, Started, elector_channels,
+    Command, ElectionHandle, ElectionSetup, EventReceivers, EventSenders, Participant, Runtime, Settings,
+    Started, elector_channels,
 };
 use crate::election::store::sealed::Open;
 use crate::election::store::{Backend, LeaseStore, Listener, ListenerEvent, RedisStore};
@@ -180,49 +180,6 @@ fn the_handles_may_be_shared_by_threads() {
     shared::<Event>();
     shared::<RedisStore>();
     shared::<MemoryStore>();
-}
-
-/// Ends a term while the driver stalls, and returns the reported errors. `on_demote` returns after `during_clean_up`.
-fn errors_after_a_stall(wait: CallbackWait, during_clean_up: impl FnOnce(&Leadership)) -> Vec<ErrorKind> {
-    let (promoted, terms) = bounded(1);
-    let (unblock, blocked) = bounded::<()>(0);
-    let (failed, errors) = unbounded();
-    let mut settings = Settings::new(Ok(Box::new(MemoryStore::new())), "group".into());
-    let safety_margin = Duration::from_secs(1);
-    settings.options =
-        Options { ttl: CAP, wait: 4 * CAP, safety_margin: Some(safety_margin), ..Options::default() };
-    settings.callbacks.wait = wait;
-    settings.callbacks.on_promote = Some(Box::new(move |_, leadership| _ = promoted.send(leadership)));
-    settings.callbacks.on_demote = Some(Box::new(move |_, _| _ = blocked.recv_timeout(CAP)));
-    settings.report_callbacks.on_error = Some(Box::new(move |_, error| _ = failed.send(error.kind())));
-    let started = Runtime::start(settings).expect("good options");
-
-    // The driver stalls for the whole margin, between the end of the term and the call of `on_demote`.
-    let stalling = EventSenders::forwarding(move |event| {
-        if matches!(event, Event::Demoted(_)) {
-            thread::sleep(safety_margin);
-        }
-    });
-    started.runtime.add(candidate(started.runtime.group.clone(), "".into(), stalling));
-    let leadership = terms.recv_timeout(CAP).expect("it leads");
-    leadership.step_down();
-    during_clean_up(&leadership);
-    drop(unblock);
-
-    wait_until(|| leadership.lease_remaining().is_zero());
-    started.stopper.stop().expect("a clean stop");
-    errors.try_iter().collect()
-}
-
-#[test]
-fn a_clean_up_that_outlasts_its_lease_is_reported_even_if_the_driver_delayed_its_start() {
-    let outlast_lease = |leadership: &Leadership| wait_until(|| leadership.lease_remaining().is_zero());
-    assert_eq!(errors_after_a_stall(CallbackWait::SafetyMargin, outlast_lease), [ErrorKind::Overrun]);
-}
-
-#[test]
-fn a_clean_up_within_its_lease_is_not_reported_even_if_the_driver_delayed_its_start() {
-    assert_eq!(errors_after_a_stall(CallbackWait::GracePeriod, |_| {}), []);
 }
 
 #[test]
@@ -475,7 +432,7 @@ fn a_hundred_elections_share_one_connection_and_one_of_them_fails_alone() {
     let after = traffic(&mut admin);
     let (reads, scripts) = (after.reads - before.reads - 1, after.scripts - before.scripts);
     for (shared, receivers) in others() {
-        assert!(shared.is_leader() && receivers.demotions().is_empty() && receivers.error.is_empty());
+        assert!(shared.is_leader() && receivers.demote.is_empty() && receivers.error.is_empty());
     }
     assert!(reads < scripts, "{scripts} scripts came in {reads} reads: they are not pipelined");
     let clients = server.command(&["CLIENT", "LIST", "TYPE", "normal"]);

@@ -16,9 +16,8 @@ use std::time::Duration;
 
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::model::{
-    Answer, CountedReplicas, DataSetId, FollowUpScript, HeldLease, InstanceId, JobAnswer, JobScript,
-    LONGEST_TOKEN, LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply, Strictness, most_replicas,
-    next_token,
+    Answer, CountedReplicas, DataSetId, FollowUpScript, HeldLease, InstanceId, JobScript, LONGEST_TOKEN,
+    LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply, Strictness, most_replicas, next_token,
 };
 use crate::election::rules::succession::RESERVED_RETRY;
 use crate::lua::constants::LONGEST_LEASE_MS;
@@ -138,7 +137,7 @@ impl GroupKeys {
                 Ok(reply)
             }
             LeaseScript::Renew { token } => self.renew(operation, token, server),
-            LeaseScript::Restore { token, attempt, rank } => {
+            LeaseScript::Restore { token, attempt, rank, has_expired } => {
                 let caller = StoredStandby { id: id.clone(), rank, seen: server.time(), lifetime: ttl };
                 let request = AcquireRequest {
                     caller,
@@ -149,7 +148,7 @@ impl GroupKeys {
                     floor: token,
                     after_outage: false,
                 };
-                self.restore(&request, server)
+                self.restore(&request, has_expired, server)
             }
             LeaseScript::Release { token, reason } => {
                 Ok(self.release(operation, token, reason, server).into())
@@ -357,7 +356,9 @@ impl GroupKeys {
 
     fn execute_for_job(&mut self, id: &InstanceId, job: &JobScript, server: ServerState<'_>) -> Answer {
         match *job {
-            JobScript::RecordFailure { token, .. } | JobScript::RecordRejection { token, .. }
+            JobScript::RecordFailure { token, .. }
+            | JobScript::RecordRejection { token, .. }
+            | JobScript::RecordOverrun { token }
                 if self.term_of(id, token).is_none() =>
             {
                 Answer::Outdated
@@ -368,11 +369,8 @@ impl GroupKeys {
                 self.standbys.terms.end(reason, released_at);
                 Answer::Recorded
             }
-            // Only a monitor reads streaks, so this store keeps none.
-            JobScript::RecordRejection { .. } => Answer::Recorded,
-            JobScript::CountStandbys => {
-                Answer::Job(JobAnswer::Standbys(self.standbys.count_others(id, server.time())))
-            }
+            // Only a monitor reads these, so this store keeps none.
+            JobScript::RecordRejection { .. } | JobScript::RecordOverrun { .. } => Answer::Recorded,
             // A job needs no connection to this store, so it needs neither a volunteer nor a relay.
             JobScript::SeekVolunteer { .. } | JobScript::Relay { .. } => self.look(server.now),
         }

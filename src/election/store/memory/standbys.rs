@@ -62,11 +62,6 @@ impl StoredStandbys {
         }
     }
 
-    /// How many standbys are alive, other than the caller.
-    pub(super) fn count_others(&self, caller: &InstanceId, now: Duration) -> usize {
-        self.entries.iter().filter(|entry| entry.id != *caller && entry.is_alive(now)).count()
-    }
-
     /// Whether to clear out the expired entries when this standby registers.
     fn should_drop_expired(&self, standby: &StoredStandby, after_outage: bool) -> bool {
         if self.is_ranked {

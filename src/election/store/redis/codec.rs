@@ -15,7 +15,6 @@ use crate::election::model::{
     LeaseOperation, LeaseScript, ScriptReply, Strictness, holder_text, parse_token,
 };
 use crate::election::store::evaluation::ReplicaWait;
-use crate::election::store::standbys::{StandbyEntry, slot_fields};
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
 
 /// How many replicas have acknowledged a batch, or why that is unknown.
@@ -48,9 +47,9 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
             let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
             eval(acquire_script, group, caller(operation, floor, attempt, rank, wait))
         }
-        LeaseScript::Restore { token, attempt, rank } => {
-            let wait = Duration::ZERO;
-            eval(script!("restore.lua"), group, caller(operation, token, attempt, rank.to_string(), wait))
+        LeaseScript::Restore { token, attempt, rank, has_expired } => {
+            let caller = caller(operation, token, attempt, rank.to_string(), Duration::ZERO);
+            eval(script!("restore.lua"), group, (u8::from(has_expired), caller))
         }
         LeaseScript::Renew { token } => {
             let strict_arguments = strict.map(|strict| (millis(strict.longest), strict.replicas));
@@ -116,10 +115,7 @@ fn job_command(group: &Group, id: &str, job: &JobScript) -> Cmd {
             let key = unreachable_key.as_deref().unwrap_or_default();
             eval(script!("seek_volunteer.lua"), group, (token, millis(*lasted), key))
         }
-        JobScript::CountStandbys => {
-            let entries = Vec::from_iter(slot_fields().map(|[entry, _rank]| entry));
-            eval(script!("read_standbys.lua"), group, entries)
-        }
+        JobScript::RecordOverrun { token } => eval(script!("record_overrun.lua"), group, (id, token)),
         JobScript::Relay { text, arguments } => eval(text, group, arguments),
     }
 }
@@ -230,33 +226,26 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
             _ => None,
         },
         LeaseScript::Resign { .. } => None,
-        LeaseScript::Job(ref job) => parse_job_reply(operation, job, word, rest).map(ScriptReply::from),
+        LeaseScript::Job(ref job) => parse_job_reply(job, word, rest).map(ScriptReply::from),
         LeaseScript::FollowUp(ref follow_up) => {
             parse_follow_up_reply(follow_up, word, rest).map(ScriptReply::from)
         }
     }
 }
 
-fn parse_job_reply(
-    operation: &LeaseOperation,
-    job: &JobScript,
-    word: &str,
-    rest: &[Value],
-) -> Option<Answer> {
-    use JobScript::{CountStandbys, RecordFailure, RecordRejection, SeekVolunteer};
+fn parse_job_reply(job: &JobScript, word: &str, rest: &[Value]) -> Option<Answer> {
+    use JobScript::{RecordFailure, RecordOverrun, RecordRejection, SeekVolunteer};
 
     match (job, word, rest) {
-        (RecordFailure { .. } | RecordRejection { .. } | SeekVolunteer { .. }, "recorded", []) => {
-            Some(Answer::Recorded)
+        (
+            RecordFailure { .. } | RecordRejection { .. } | RecordOverrun { .. } | SeekVolunteer { .. },
+            "recorded",
+            [],
+        ) => Some(Answer::Recorded),
+        (RecordFailure { .. } | RecordRejection { .. } | RecordOverrun { .. }, "ghost", []) => {
+            Some(Answer::Outdated)
         }
-        (RecordFailure { .. } | RecordRejection { .. }, "ghost", []) => Some(Answer::Outdated),
         (SeekVolunteer { .. }, "volunteered", []) => Some(Answer::Job(JobAnswer::Volunteered)),
-        (CountStandbys, "standbys", [now_ms, Value::Array(entries)]) => {
-            let now_ms = text(now_ms)?.parse().ok()?;
-            let live = entries.iter().filter_map(|entry| StandbyEntry::parse_live(text(entry)?, now_ms));
-            let others = live.filter(|entry| entry.id != operation.id.as_str());
-            Some(Answer::Job(JobAnswer::Standbys(others.count())))
-        }
         _ => None,
     }
 }

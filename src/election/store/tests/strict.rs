@@ -248,7 +248,7 @@ fn a_strict_leader_puts_its_lease_back_only_with_a_quorum() {
     let (server, [replica]) = primary_with();
     let mut a = instance(&server.plain_url(), "a").strict(1);
     let token = a.win_at_once(&server);
-    let restore = Action::Restore { token, attempt: 9, rank: Rank::DEFAULT };
+    let restore = Action::Restore { token, attempt: 9, rank: Rank::DEFAULT, has_expired: false };
     server.command(&["FLUSHALL"]);
     assert!(matches!(a.act(restore), Ok(Answer::Renewed { .. })));
     assert_eq!(expect_held(a.look()).strict, a.strict);

@@ -35,12 +35,10 @@ macro_rules! configured {
         match $setting {
             Setting::Defaults => builder,
             Setting::Heartbeat => builder.heartbeat(HEARTBEAT),
-            Setting::Awaited => builder.wait_for_callbacks(true),
             Setting::Notifying => builder.wait_for_callbacks(false),
             Setting::Strict => builder.strict(Strict::replicas(0).longest_ttl(SAFE_TTL)),
             Setting::Rest => builder
                 .heartbeat(HEARTBEAT)
-                .wait_for_callbacks(true)
                 .renew_error(RenewErrorPolicy::Retry)
                 .safety_margin(400 * MS)
                 .jitter(50 * MS)

@@ -135,12 +135,16 @@ impl Job {
         if self.has_defaults() { 6 * SECOND } else { WAIT }
     }
 
-    /// For how long a release waits for the clean-up: the safety margin, or else the grace period.
+    /// The grace period.
     pub(in crate::chaos) fn time_to_clean_up(&self) -> Duration {
         match self.style {
-            Style::Defaults => self.ttl / 20,
             Style::Service | Style::ShardService => 2 * self.clean_up(),
-            Style::Callbacks | Style::Work | Style::Shards | Style::Spawn | Style::Every => self.ttl,
+            Style::Defaults
+            | Style::Callbacks
+            | Style::Work
+            | Style::Shards
+            | Style::Spawn
+            | Style::Every => self.ttl,
         }
     }
 

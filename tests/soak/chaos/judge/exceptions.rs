@@ -29,8 +29,7 @@ macro_rules! exceptions {
 }
 
 exceptions! {
-    LONG_CLEAN_UP = "guarantees.md": "Work overlaps only if it outlives its grace period or its lease.";
-    SLOW_CALLBACK = "guarantees.md": "By default, callbacks get the safety margin.";
+    LONG_CLEAN_UP = "guarantees.md": "Two jobs overlap only if that lease cannot be renewed";
     NO_PRIMARY = "failover.md": "Nobody is elected, and dispatching fails, until Sentinel or the cluster has promoted a replica.";
     ERASED_TASK = "lifecycle.md": "Tasks that Redis loses in a restart, failover or eviction are gone.";
     SILENT_INSTANCE = "lifecycle.md": "its process is paused, or cut off from Redis, for longer than the [reclaim delay](#crashes)";

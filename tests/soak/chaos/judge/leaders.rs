@@ -128,7 +128,6 @@ pub(super) fn judge(all: &Terms, losses: &Losses, verdict: &mut Verdict) {
                 } else if let Some(end) = earlier.cleaned_up.filter(|end| both.from < *end) {
                     let both = Span { to: end.min(earlier.protected_until(job)), ..both };
                     let exception = match both.length() {
-                        0 if job.has_defaults() => Some(exceptions::SLOW_CALLBACK),
                         0 => Some(exceptions::LONG_CLEAN_UP),
                         _ => two_leases(job, both, losses),
                     };

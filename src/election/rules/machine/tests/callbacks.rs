@@ -1,36 +1,38 @@
-//! By default, a release waits one safety margin for the callbacks.
+//! How a release waits for callbacks, and for a reader of the three channels.
 
 use super::*;
 
-fn with_callbacks(timing: Timing) -> Scene {
-    let mut scene = leading(timing);
-    scene.job.has_callbacks = true;
+fn stopped_with(hold: Hold) -> Scene {
+    let mut scene = leading(TIMING);
+    scene.job.hold = Some(hold);
+    scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none"]);
     scene
 }
 
 #[test]
-fn the_release_follows_the_callbacks_without_a_renewal() {
-    let mut scene = with_callbacks(TIMING);
-    scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none"]).job.has_callbacks = false;
-    scene.at(120, Input::Tick, &["release 7 by 620"]);
-}
-
-#[test]
-fn the_release_goes_ahead_after_the_safety_margin_or_a_shorter_grace_period() {
-    for (grace_period, at) in [(300, 150), (20, 120)] {
-        let mut scene = with_callbacks(Timing { grace_period: grace_period * MS, ..TIMING });
-        scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none"]);
-        scene.wakes(at, &[&format!("release 7 by {}", at + 500)]);
-        assert_eq!(millis(scene.machine.wake_at()), Some(at + 1000), "the release keeps both call limits");
+fn the_release_follows_quick_callbacks_and_readers_without_a_renewal() {
+    for hold in [Hold::Callbacks, Hold::Reader, Hold::UnreadDemotion] {
+        stopped_with(hold).returns(120, &["release 7 by 620"]);
     }
 }
 
 #[test]
-fn the_pause_of_a_step_down_starts_after_the_wait() {
-    let mut scene = with_callbacks(TIMING);
-    scene.at(100, step_down(50), &["demoted 7 stepped_down", "leader none"]);
-    scene.wakes(150, &["release 7 by 650"]).answer(160, Ok(Answer::Released), &["done"]);
-    scene.wakes(185, &[]).wakes(200, &["acquire attempt 2 floor 7 by 700"]);
+fn slow_callbacks_get_a_renewal_and_overrun_after_the_grace_period() {
+    let mut scene = stopped_with(Hold::Callbacks);
+    scene.wakes(150, &["renew 7 by 316"]).answer(160, renewed(), &[]);
+    scene.wakes(400, &["overrun 7 since 100", "unreleased 7 until 1150: overrun", "stopped"]);
+}
+
+#[test]
+fn a_reader_has_the_safety_margin_to_take_its_demotion() {
+    stopped_with(Hold::UnreadDemotion).wakes(150, &["release 7 by 650"]);
+}
+
+#[test]
+fn a_reader_has_the_grace_period_to_drop_its_demotion_and_never_overruns() {
+    let mut scene = stopped_with(Hold::Reader);
+    scene.wakes(150, &["renew 7 by 316"]).answer(160, renewed(), &[]);
+    scene.wakes(400, &["release 7 by 900"]);
 }
 
 #[test]

@@ -1,25 +1,11 @@
-//! Guards hold a release back as leader work does.
+//! A guard holds a release back.
 
 use super::*;
 
 fn guarded() -> Scene {
     let mut scene = leading(TIMING);
-    scene.job.is_guarded = true;
+    scene.job.hold = Some(Hold::Guard);
     scene
-}
-
-#[test]
-fn the_lease_is_renewed_until_both_the_guard_and_the_work_have_ended() {
-    for is_guard_last in [true, false] {
-        let mut scene = guarded();
-        scene.at(20, Input::WorkStarted { token: 7 }, &[]);
-        scene.at(100, step_down(2000), &["demoted 7 stepped_down", "leader none", "renew 7 by 266"]);
-        scene.answer(110, renewed(), &[]).job.is_guarded = is_guard_last;
-        let returned = Input::WorkReturned { token: 7, has_failed: false };
-        let [first, last] = if is_guard_last { [returned, Input::Tick] } else { [Input::Tick, returned] };
-        scene.at(120, first, &[]).job.is_guarded = false;
-        scene.at(130, last, &["release 7 by 630"]);
-    }
 }
 
 #[test]
@@ -35,17 +21,9 @@ fn a_stop_waits_one_grace_period_for_a_guard_and_leaves_the_lease_to_expire() {
 fn the_pause_of_a_step_down_starts_after_the_clean_up() {
     let mut scene = guarded();
     scene.at(100, step_down(50), &["demoted 7 stepped_down", "leader none", "renew 7 by 266"]);
-    scene.answer(110, renewed(), &[]).job.is_guarded = false;
+    scene.answer(110, renewed(), &[]).job.hold = None;
     scene.at(300, Input::Tick, &["release 7 by 800"]).answer(310, Ok(Answer::Released), &["done"]);
     scene.wakes(335, &[]).wakes(350, &["acquire attempt 2 floor 7 by 850"]);
-}
-
-#[test]
-fn the_lease_is_renewed_for_a_guard_as_soon_as_silent_work_has_returned() {
-    let mut scene = leading(Timing { max_silence: Some(100 * MS), ..TIMING });
-    scene.job.is_guarded = true;
-    scene.at(20, Input::WorkStarted { token: 7 }, &[]).wakes(110, &["demoted 7 silent", "leader none"]);
-    scene.at(200, Input::WorkReturned { token: 7, has_failed: false }, &["renew 7 by 366"]);
 }
 
 #[test]
@@ -54,7 +32,7 @@ fn the_pause_after_failed_work_starts_after_the_clean_up() {
     scene.at(50, Input::JobFailed { token: 6 }, &[]);
     let failed = Input::JobFailed { token: 7 };
     scene.at(100, failed, &["demoted 7 lead_ended", "leader none", "renew 7 by 266"]);
-    scene.answer(110, renewed(), &[]).job.is_guarded = false;
+    scene.answer(110, renewed(), &[]).job.hold = None;
     scene.at(300, Input::Tick, &["release 7 by 800"]).answer(310, Ok(Answer::Released), &["done"]);
     let activities = [1499, 1500].map(|at| scene.machine.activity(Instant::from_millis(at)));
     assert_eq!(activities, [ElectionActivity::Failed, ElectionActivity::Contending]);
@@ -64,7 +42,7 @@ fn the_pause_after_failed_work_starts_after_the_clean_up() {
 fn a_clean_up_that_has_failed_is_followed_by_the_release_a_pause_and_a_lower_rank() {
     let mut scene = guarded();
     scene.at(100, step_down(0), &["demoted 7 stepped_down", "leader none", "renew 7 by 266"]);
-    scene.answer(110, renewed(), &[]).wakes(400, &["overrun 7 since 100"]).job.is_guarded = false;
+    scene.answer(110, renewed(), &[]).wakes(400, &["overrun 7 since 100"]).job.hold = None;
     scene.at(400, Input::CleanUpFailed, &["release 7 by 900"]).answer(410, Ok(Answer::Released), &["done"]);
     let activities = [1599, 1600].map(|at| scene.machine.activity(Instant::from_millis(at)));
     assert_eq!(activities, [ElectionActivity::Paused, ElectionActivity::Contending]);
@@ -74,9 +52,17 @@ fn a_clean_up_that_has_failed_is_followed_by_the_release_a_pause_and_a_lower_ran
 #[test]
 fn a_stop_gives_up_its_release_two_call_limits_after_the_clean_up() {
     let mut scene = leading(Timing { ttl: 30_000 * MS, grace_period: 30_000 * MS, ..TIMING });
-    scene.job.is_guarded = true;
+    scene.job.hold = Some(Hold::Guard);
     scene.at(100, Input::Stop, &["demoted 7 stopped", "leader none", "renew 7 by 2100"]);
-    scene.job.is_guarded = false;
+    scene.job.hold = None;
     scene.at(200, Input::Tick, &[]);
     assert_eq!(scene.machine.wake_at(), Instant::from_millis(1200));
+}
+
+#[test]
+fn the_lease_is_renewed_for_a_guard_as_soon_as_silent_work_has_returned() {
+    let mut scene = leading_with_work(Timing { max_silence: Some(100 * MS), ..TIMING });
+    scene.wakes(110, &["demoted 7 silent", "leader none"]);
+    scene.job = UserCodeState { hold: Some(Hold::Guard), ..NO_JOB };
+    scene.at(200, Input::Tick, &["renew 7 by 366"]);
 }

@@ -7,7 +7,7 @@ fn awaiting_start() -> Scene {
     let mut scene = Scene::new(TIMING);
     scene.wakes(0, &["acquire attempt 1 floor 0 by 500"]);
     scene.answer(0, won(7), &["promoted 7 until 950", "leader me 7"]);
-    scene.at(0, Input::WorkStarted { token: 7 }, &[]);
+    scene.job.hold = Some(Hold::LeaderWork);
 
     scene.job.starting_until = Some(Instant::from_millis(700));
     let now = Moment { at: Instant::from_millis(100), dice: 0.0 };
@@ -31,7 +31,9 @@ fn the_grace_period_begins_when_the_start_returns() {
 
 #[test]
 fn the_grace_period_begins_when_the_lease_is_lost() {
-    awaiting_start().answer(650, Ok(Answer::Vacant), &[]).wakes(950, &["overrun 7 since 100"]);
+    awaiting_start()
+        .answer(650, held("other", 9, 100), &["leader other 9"])
+        .wakes(950, &["overrun 7 since 100"]);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! Carrying out an effect can reveal something that the machine must know, such as leader work that failed to start. A
 //! function here then returns an `Input`, which the machine gets next. `None` means that there is nothing to tell it.
 //!
-//! `is_guarded` always says whether a `ReleaseGuard` was delaying the release when the machine decided.
+//! `hold` always says what held the lease when the machine decided.
 //! `election/runtime.rs` defines job, clean-up and overrun.
 
 use std::sync::Arc;
@@ -11,17 +11,16 @@ use std::time::Duration;
 
 use super::{AnnouncedTerm, Election, ElectionStage, IoRequest, MachineDecision};
 use crate::base::{Instant, log};
-use crate::election::leadership::{Event, Leadership};
+use crate::election::leadership::Event;
 use crate::election::model::{
-    Action, Demotion, Error, InstanceId, JobScript, Leader, LeaseOperation, LeaseScript, NO_EXPIRY_ADVICE,
-    Operation, Reason, Role, Strictness, UNUSED, UnfinishedJob,
+    Action, Demotion, Error, Hold, InstanceId, JobScript, Leader, LeaseOperation, LeaseScript,
+    NO_EXPIRY_ADVICE, Operation, Reason, Role, Strictness, UNUSED,
 };
 use crate::election::rules::machine::{Effect, Input, UnreleasedLease};
 use crate::election::runtime::callbacks::queue::DemoteOutcome;
 use crate::election::runtime::driver::send_queue::{Purpose, QueuedOperation};
 use crate::election::runtime::warnings::Topic;
-use crate::election::runtime::work::WorkStart;
-use crate::election::runtime::work::clean_up::{CleanUp, LeaseEnd};
+use crate::election::runtime::work::clean_up::CleanUp;
 use crate::redis::shortened;
 
 /// Why a term ends.
@@ -36,7 +35,7 @@ struct TermEnd {
 impl Election {
     /// Carries out the machine's effects in order. Returns the inputs that result from them.
     pub(super) fn apply(&mut self, decision: MachineDecision, requests: &mut Vec<IoRequest>) -> Vec<Input> {
-        let MachineDecision { decided_at, is_guarded, effects } = decision;
+        let MachineDecision { decided_at, hold, effects } = decision;
         let mut inputs = Vec::new();
         let mut ended_term = None;
         for effect in effects {
@@ -58,19 +57,19 @@ impl Election {
                     let is_in_call = self.shared.call_stage(token).is_some();
                     let end = TermEnd { token, reason, is_in_call };
                     requests.extend(self.record_failure(end));
-                    inputs.extend(self.demote(end, decided_at, is_guarded));
+                    inputs.extend(self.demote(end, decided_at, hold));
                     ended_term = Some(token);
                 }
-                Effect::ReleaseFinished { unreleased } => self.finish_release(unreleased, is_guarded),
+                Effect::ReleaseFinished { unreleased } => self.finish_release(unreleased, hold),
                 Effect::LeaderChanged(leader) => self.change_leader(leader),
-                Effect::Stopped => self.finish_stop(is_guarded),
+                Effect::Stopped => self.finish_stop(hold),
 
                 // Problems.
                 Effect::Failed { operation, error } => {
                     self.report_store_error(Error::store(operation, self.group().name(), error));
                 }
                 Effect::WorkOverran { token, ended_at } => {
-                    inputs.extend(self.report_overrun(token, ended_at, is_guarded));
+                    inputs.extend(self.report_overrun(token, ended_at, hold, requests));
                 }
                 Effect::LeaseWithoutExpiry { operation, holder } => {
                     self.report_lease_without_expiry(operation, &holder);
@@ -115,7 +114,7 @@ impl Election {
             LeaseScript::Acquire { .. } => self.shared.update_status(|status| status.counters.attempts += 1),
             LeaseScript::Release { token, reason } => {
                 // Another instance may win the lease before the answer arrives, so it counts as gone from now on.
-                self.note_lease_end(LeaseEnd::Released);
+                self.shared.set_lease_until(None);
                 // The release also records in the store why the term has ended.
                 *reason = self.end_reason(*token);
             }
@@ -158,14 +157,13 @@ impl Election {
             return None;
         }
         self.shared.measure(|measurements| measurements.term_failed(hangs));
-        Some(self.failure_request(token, reason, &error))
+        let error = shortened(&error.to_string()).into_owned();
+        Some(self.record(JobScript::RecordFailure { token, reason: reason.as_str(), error }))
     }
 
-    /// The request that stores why a term has failed. It gets the same short timeout as a look at who leads, because a
+    /// The request that stores news of the job. It gets the same short timeout as a look at who leads, because a
     /// renewal may have to wait for the same connection.
-    fn failure_request(&self, token: u64, reason: Reason, error: &Error) -> IoRequest {
-        let error = shortened(&error.to_string()).into_owned();
-        let script = JobScript::RecordFailure { token, reason: reason.as_str(), error };
+    fn record(&self, script: JobScript) -> IoRequest {
         let operation = self.lease_operation(LeaseScript::Job(script));
         let until = Instant::now() + self.timing.look_limit();
         IoRequest::Send(QueuedOperation {
@@ -191,24 +189,24 @@ impl Election {
 impl Election {
     /// Begins a term: `is_leader()` turns true, the event is sent, `on_promote` is queued, and the leader work starts.
     ///
-    /// `sent_at` is when the winning attempt was sent. If there is leader work, returns `WorkStarted` or `JobFailed`.
+    /// `sent_at` is when the winning attempt was sent. Returns `JobFailed` if the leader work cannot start.
     fn promote(&mut self, token: u64, sent_at: Instant, deadline: Instant) -> Option<Input> {
         // No term begins if `stop()` has given up waiting for the driver, and has returned.
         let leadership = self.shared.begin_term(token, sent_at, deadline)?;
-        // The heartbeat check may pause while `on_promote` is queued, but not behind a callback that hung last term.
-        let previous_end = self.term.clean_up().map(|clean_up| clean_up.reason);
         self.term = AnnouncedTerm::Promoted { token, failure: None };
 
         self.events.send(&Event::Promoted(leadership.clone()));
         self.log_promotion(token, sent_at);
         if let Some(calls) = &self.calls {
-            self.pending_callbacks = Some(calls.promote(&self.handle, &leadership, previous_end));
+            self.promotion = Some(calls.promote(&self.handle, &leadership));
         }
 
         // A caller of `step_down(pause)` may be waiting for this win to be released. Its `pause` ran out while the
         // attempt was in flight, so the machine has kept the win, and no release will follow.
         self.answer_release_waiters(&Ok(()));
-        self.start_leader_work(leadership)
+        let error = self.handle.leader_work.start(&self.handle.shard, leadership).err()?;
+        self.report_failed_job(token, error);
+        Some(Input::JobFailed { token })
     }
 
     /// Logs a promotion, and forgets the previous holder's lease. If that lease had expired unreleased by `sent_at`,
@@ -221,22 +219,6 @@ impl Election {
                 shortened(holder.as_str())
             ),
             _ => log::info!("group {group:?}: promoted, token {token}"),
-        }
-    }
-
-    /// Starts the leader work of a new term, and returns the input that tells the machine how that went.
-    fn start_leader_work(&mut self, leadership: Leadership) -> Option<Input> {
-        let token = leadership.token();
-        match self.handle.leader_work.start(&self.handle.shard, leadership) {
-            Ok(WorkStart::NoWork) => None,
-            Ok(WorkStart::Spawned) => {
-                self.is_work_running = true;
-                Some(Input::WorkStarted { token })
-            }
-            Err(error) => {
-                self.report_failed_job(token, error);
-                Some(Input::JobFailed { token })
-            }
         }
     }
 
@@ -254,18 +236,16 @@ impl Election {
 
     /// Ends a term: `is_leader()` turns false, `lost()` disconnects, the event is sent, and `on_demote` is queued.
     ///
-    /// The job's clean-up counts from `decided_at`. Returns `Input::Tick` if the callbacks skip this term, so that the
-    /// machine stops waiting for them.
-    fn demote(&mut self, end: TermEnd, decided_at: Instant, is_guarded: bool) -> Option<Input> {
+    /// The job's clean-up counts from `decided_at`. Returns `Input::Tick` if the callbacks or a reader may have missed this
+    /// term, so that the machine stops waiting for them.
+    fn demote(&mut self, end: TermEnd, decided_at: Instant, hold: Option<Hold>) -> Option<Input> {
         let TermEnd { token, reason, .. } = end;
         // The user never heard of a term that was won after `stop()` had returned, so it gets no demotion either.
         if !self.term.is_promoted_with(token) {
             return None;
         }
         let clean_up = Arc::new(CleanUp::begin(token, reason, decided_at, self.timing));
-        // While leader work or a guard is left, the clean-up stays open. `finish_clean_up_if_done` closes it later.
-        let awaits_work = self.is_work_running || is_guarded;
-        self.term = AnnouncedTerm::Demoted { clean_up: Arc::clone(&clean_up), awaits_work };
+        self.term = AnnouncedTerm::Demoted { clean_up: Arc::clone(&clean_up), is_open: hold.is_some() };
 
         if reason == Reason::Lost {
             self.shared.set_lease_until(None);
@@ -274,11 +254,11 @@ impl Election {
         self.events.send(&Event::Demoted(demotion.clone()));
         self.log_demotion(end);
 
-        // The store no longer has our lease, so a warning of a late clean-up must name that as the cause.
         if reason == Reason::Lost {
-            clean_up.lease_ended_early(LeaseEnd::Vanished, demotion.deadline);
+            clean_up.lease_vanished(demotion.deadline);
         }
-        self.queue_on_demote(demotion, clean_up)
+        let is_skipped = self.queue_on_demote(demotion, clean_up) == DemoteOutcome::TermSkipped;
+        (is_skipped || hold == Some(Hold::Reader)).then_some(Input::Tick)
     }
 
     /// Ends the term for the user's threads, and returns the demotion to announce.
@@ -290,7 +270,7 @@ impl Election {
         self.shared.note_demotion(reason);
 
         let ended_at = self.shared.end_term();
-        Demotion { token, reason, at: ended_at, deadline: deadline.unwrap_or(ended_at) }
+        Demotion::new(token, reason, ended_at, deadline.unwrap_or(ended_at))
     }
 
     /// Logs a demotion, as a warning if nobody asked for it.
@@ -318,36 +298,24 @@ impl Election {
         }
     }
 
-    /// Queues `on_demote`, unless there are no callbacks or they are already done with this term.
-    ///
-    /// Callbacks that are far behind skip the whole term instead. The release may be waiting for them, so this then
-    /// returns `Input::Tick`, which makes the machine check again whether it can release.
-    pub(super) fn queue_on_demote(&mut self, demotion: Demotion, clean_up: Arc<CleanUp>) -> Option<Input> {
-        let calls = self.calls.as_ref()?;
-        let pending_callbacks = self.pending_callbacks.as_ref()?;
-        match calls.demote(pending_callbacks, demotion, clean_up) {
-            DemoteOutcome::Queued => None,
-            DemoteOutcome::TermSkipped => {
-                self.pending_callbacks = None;
-                Some(Input::Tick)
-            }
+    /// Queues `on_demote`, if there are callbacks. Those that are far behind skip the whole term instead.
+    pub(super) fn queue_on_demote(&mut self, demotion: Demotion, clean_up: Arc<CleanUp>) -> DemoteOutcome {
+        match (&self.calls, self.promotion.take()) {
+            (Some(calls), Some(promotion)) => calls.demote(&promotion, demotion, clean_up),
+            _ => DemoteOutcome::Queued,
         }
     }
 
     /// Makes this instance a follower again, and answers the callers that wait for the release. If the lease could not
     /// be released, they get an error, which is also reported.
-    fn finish_release(&mut self, unreleased: Option<UnreleasedLease>, is_guarded: bool) {
+    fn finish_release(&mut self, unreleased: Option<UnreleasedLease>, hold: Option<Hold>) {
         self.shared.update_status(|status| status.role = Role::Follower);
 
         let outcome = match unreleased {
             None => Ok(()),
             Some(UnreleasedLease { token, expires_at, work_runs, error }) => {
                 let group = self.group().name();
-                let held_back_by = match (work_runs, is_guarded) {
-                    (false, _) => None,
-                    (true, true) => Some(UnfinishedJob::Guarded),
-                    (true, false) => Some(UnfinishedJob::LeaderWork),
-                };
+                let held_back_by = hold.filter(|_| work_runs);
                 let call = held_back_by.and(token).and_then(|token| self.shared.call_stage(token));
                 Err(Error::unreleased(group, token, expires_at.time_left(), held_back_by, error)
                     .with_call_stage(call))
@@ -388,13 +356,13 @@ impl Election {
     }
 
     /// Sends the last event, and stores the outcome that `stop()` returns.
-    fn finish_stop(&mut self, is_guarded: bool) {
+    fn finish_stop(&mut self, hold: Option<Hold>) {
         self.stage = ElectionStage::Stopped;
         self.events.send_stopped();
 
-        // `stop()` must fail if the job may still run. It notices running leader work by itself, but not a guard that
-        // is still held. `check_health` returns the error for a guard that has outlasted the grace period.
-        let guard_outcome = if is_guarded { self.shared.check_health() } else { Ok(()) };
+        // `stop()` must fail if the job may still run. `check_health` returns the error for one that has outlasted the
+        // grace period.
+        let guard_outcome = if hold.is_some() { self.shared.check_health() } else { Ok(()) };
         self.shared.end_elector(self.release_outcome.clone().and(guard_outcome));
     }
 }
@@ -403,7 +371,13 @@ impl Election {
 impl Election {
     /// Reports a clean-up that has outlasted its grace period, and makes `health()` fail until it finishes. Returns
     /// `CleanUpFailed` instead if it never will. `ended_at` is when the term ended.
-    fn report_overrun(&mut self, token: u64, ended_at: Instant, is_guarded: bool) -> Option<Input> {
+    fn report_overrun(
+        &mut self,
+        token: u64,
+        ended_at: Instant,
+        hold: Option<Hold>,
+        requests: &mut Vec<IoRequest>,
+    ) -> Option<Input> {
         // A clean-up that has panicked will never finish, so the machine must stop waiting for it.
         if self.shared.has_failed_clean_up() {
             self.report_delay(Topic::UnfinishedCleanUp, Error::clean_up_unfinished(token));
@@ -411,11 +385,16 @@ impl Election {
         }
 
         self.shared.update_status(|status| status.overrun = Some((token, ended_at)));
-        let overrun = Error::overrun(token, ended_at.elapsed(), is_guarded, self.shared.call_stage(token));
-        // If one failed renewal has interrupted a run of the periodic job (`every`), a retry might have let it finish.
-        // The advice names the setting for that.
-        let overrun = self.shared.with_advice_for_run(overrun);
-        self.report_delay(Topic::Overrun, overrun);
+        let keeps_lease = self.machine.relies_on_lease();
+        if keeps_lease {
+            // Nobody else can take over, so a monitor must be able to name this instance.
+            requests.push(self.record(JobScript::RecordOverrun { token }));
+        }
+        let call = self.shared.call_stage(token);
+        self.report_delay(
+            Topic::Overrun,
+            Error::overrun(token, ended_at.elapsed(), hold?, keeps_lease, call),
+        );
         None
     }
 

@@ -14,13 +14,10 @@ use crossbeam_channel::Sender;
 use super::Election;
 use crate::base::Instant;
 use crate::election::leadership::{Event, IfEnded};
-use crate::election::model::{Answer, Error, ErrorKind, Operation, RenewErrorPolicy};
-use crate::election::rules::held_up::HELD_UP_AFTER;
+use crate::election::model::{Answer, Error, ErrorKind, Hold, Operation, RenewErrorPolicy};
 use crate::election::rules::machine::Input;
-use crate::election::runtime::callbacks::queue::Callback;
 use crate::election::runtime::commands::Command;
 use crate::election::runtime::warnings::Topic;
-use crate::election::runtime::work::clean_up::LeaseEnd;
 use crate::election::store::CallError;
 
 impl Election {
@@ -35,19 +32,10 @@ impl Election {
             Command::Rebalance { longest_start } => Some(self.rebalance(longest_start)),
             Command::DoneWithTerm { token } => Some(self.done_with_term(token)),
             Command::Fail { token, error, if_ended } => self.fail_term(token, error, if_ended),
-            Command::StartWork { token, reply } => self.permit_work(token, &reply),
-            Command::WorkReturned { token, failure, noted } => {
-                Some(self.work_returned(token, failure, noted))
-            }
-            Command::CallbacksReturned { token } => self.callbacks_returned(token),
             Command::Subscribe(subscriber) => {
                 if let Some(sender) = subscriber.into_sender() {
                     self.events.subscribe(sender);
                 }
-                None
-            }
-            Command::WorkHeldUp { token } => {
-                self.report_held_up_work(token);
                 None
             }
             Command::ReportDelay(error) => {
@@ -129,88 +117,12 @@ impl Election {
         Some(Input::JobFailed { token })
     }
 
-    /// Tells a caller of `Elector::run` whether it may run its work in this term.
-    ///
-    /// If it may, returns `WorkStarted`, so that the machine holds the release back until the work returns.
-    fn permit_work(&mut self, token: u64, reply: &Sender<Result<(), Error>>) -> Option<Input> {
-        if let Err(refusal) = self.check_work_may_start(token) {
-            reply.try_send(Err(refusal)).ok();
-            return None;
-        }
-        if reply.try_send(Ok(())).is_err() {
-            // The caller no longer waits, so it runs nothing.
-            return None;
-        }
-
-        self.is_work_running = true;
-        Some(Input::WorkStarted { token })
-    }
-
-    /// Fails unless this term still lasts, and no other leader work is running.
-    fn check_work_may_start(&self, token: u64) -> Result<(), Error> {
-        // `is_leader()` turns false at the deadline, which may be before the driver has announced the demotion.
-        if !self.term.is_promoted_with(token) || !self.shared.is_leader() {
-            return Err(Error::not_leading(token));
-        }
-        if self.is_work_running {
-            return Err(Error::work_runs_already(token));
-        }
-        Ok(())
-    }
-
-    /// Notes the end of the leader work, and reports its failure, if any.
-    ///
-    /// `Elector::run` blocks until `noted` is dropped, and then waits for the next term.
-    fn work_returned(&mut self, token: u64, failure: Option<Error>, noted: Option<Sender<()>>) -> Input {
-        self.is_work_running = false;
-        let job_still_holds_guard = self.shared.is_guarded();
-        self.finish_clean_up_if_done(job_still_holds_guard);
-        // Finishing the clean-up must come first: it clears any overrun, which would fail the wait for the next term.
-        drop(noted);
-
-        let has_failed = failure.is_some();
-        if let Some(error) = failure {
-            self.report_failed_job(token, error);
-        }
-        Input::WorkReturned { token, has_failed }
-    }
-
-    /// Stops waiting for the callbacks of this term, unless a later term has begun. The tick lets the release go ahead.
-    fn callbacks_returned(&mut self, token: u64) -> Option<Input> {
-        let pending = self.pending_callbacks.as_ref()?;
-        if pending.leadership.token() != token {
-            return None;
-        }
-        self.pending_callbacks = None;
-        Some(Input::Tick)
-    }
-
-    /// Reports which callback the leader work has been waiting for. Unless the work now begins anyway, the callbacks' queue
-    /// watches the rest of the wait.
-    fn report_held_up_work(&mut self, token: u64) {
-        let (Some(calls), Some(term)) = (&self.calls, &self.pending_callbacks) else { return };
-        if term.leadership.token() != token {
-            return;
-        }
-
-        let error = if self.has_chores() {
-            Error::chores_go_ahead(calls.running_callback().name(), HELD_UP_AFTER)
-        } else {
-            calls.note_held_up_work(term);
-            match calls.running_callback() {
-                Callback::OnPromote => Error::callback_blocks("the leader work begins", HELD_UP_AFTER),
-                Callback::OnDemote => Error::on_demote_holds_up_work(HELD_UP_AFTER),
-            }
-        };
-        self.report_delay(Topic::WorkHeldUp, error);
-    }
-
     /// Gives up a term whose job still waits in the callbacks' queue, so that another instance can run the job. The
     /// driver calls this when it finds a callback stuck, and again when that callback has returned.
     ///
     /// A job that has started keeps its lease, because the stuck callback blocks the `on_demote` that may stop it.
     pub(crate) fn yield_unstarted_term(&mut self) -> Option<Input> {
-        if !self.job_waits_for_callbacks() || !self.term.is_promoted() {
+        if !self.job_waits_for_callbacks() {
             return None;
         }
         let message = "the job could not start, because an earlier callback has not returned";
@@ -219,12 +131,11 @@ impl Election {
         Some(Input::StepDownFailed { pause: Duration::ZERO })
     }
 
-    /// Whether the latest promotion is still in the callbacks' queue, and no leader work has gone ahead without it.
+    /// Whether the present promotion is still in the callbacks' queue, and no leader work has gone ahead without it.
     fn job_waits_for_callbacks(&self) -> bool {
-        let (Some(calls), Some(term)) = (&self.calls, &self.pending_callbacks) else { return false };
-        // Leader work waits only if there is an `on_promote`. Chores that have stopped waiting do not count, since that
-        // callback may start another job.
-        let has_work_begun = self.is_work_running && !calls.rules.has_on_promote;
+        let (Some(calls), Some(term)) = (&self.calls, &self.promotion) else { return false };
+        // Leader work waits only if there is an `on_promote`.
+        let has_work_begun = !calls.rules.has_on_promote && self.shared.has_guard(Hold::LeaderWork);
         calls.is_promotion_queued(term) && !has_work_begun
     }
 }
@@ -305,9 +216,8 @@ impl Election {
             }
             // Raising the floor leaves the lease alone.
             Answer::Recorded => {}
-            // Any other answer, even a newly acquired lease, means that the latest term's lease is gone. `Vanished`
-            // is recorded only if a clean-up still relied on that lease, so never after this instance's own release.
-            _ => self.note_lease_end(LeaseEnd::Vanished),
+            // Any other answer, even a newly acquired lease, means that the latest term's lease is gone.
+            _ => self.note_vanished_lease(),
         }
 
         self.shared.measure(|measurements| measurements.answered(round_trip));

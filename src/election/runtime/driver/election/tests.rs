@@ -9,7 +9,6 @@ use super::*;
 use crate::base::log::logged_by;
 use crate::election::leadership::{IfEnded, Leadership};
 use crate::election::model::{JobScript, LeaseScript};
-use crate::election::runtime::callbacks::rules::CallbackRules;
 use crate::election::runtime::commands::Command;
 use crate::election::runtime::fixture::{ElectionFixture, HOUR, SECOND, leader, timing};
 
@@ -77,12 +76,6 @@ impl DrivenElection {
         self.command(Command::DoneWithTerm { token: TOKEN });
     }
 
-    fn start_work(&mut self, token: u64) -> Result<(), ErrorKind> {
-        let (reply, answer) = bounded(1);
-        self.command(Command::StartWork { token, reply });
-        answer.try_recv().expect("it is answered").map_err(|error| error.kind())
-    }
-
     fn leadership(&self) -> Leadership {
         self.election.shared.leadership().expect("it leads")
     }
@@ -100,31 +93,16 @@ fn failure(if_ended: IfEnded) -> Command {
 }
 
 #[test]
-fn work_may_start_only_in_the_present_term() {
-    let mut driven = DrivenElection::leading();
-    assert_eq!(driven.start_work(TOKEN - 1), Err(ErrorKind::NotLeading));
-    assert_eq!(driven.start_work(TOKEN), Ok(()));
-}
-
-#[test]
 fn no_work_starts_after_its_term_even_if_the_driver_has_not_noticed_the_end() {
     let mut demoted = DrivenElection::leading();
+    let term = demoted.leadership();
     demoted.step_down();
-    assert_eq!(demoted.start_work(TOKEN), Err(ErrorKind::NotLeading));
+    assert_eq!(term.hold_for_work().expect_err("it has ended").kind(), ErrorKind::NotLeading);
 
-    let mut expired = DrivenElection::leading();
-    let deadline = Instant::now();
+    let expired = DrivenElection::leading();
+    let (term, deadline) = (expired.leadership(), Instant::now());
     expired.election.shared.renew_term(deadline, deadline);
-    assert_eq!(expired.start_work(TOKEN), Err(ErrorKind::NotLeading));
-}
-
-#[test]
-fn a_release_does_not_wait_for_work_whose_caller_has_gone() {
-    let mut driven = DrivenElection::leading();
-    let (reply, _) = bounded(1);
-    driven.command(Command::StartWork { token: TOKEN, reply });
-    driven.step_down();
-    assert!(driven.has_sent(|script| matches!(script, LeaseScript::Release { .. })));
+    assert_eq!(term.hold_for_work().expect_err("it has ended").kind(), ErrorKind::NotLeading);
 }
 
 #[test]
@@ -150,18 +128,6 @@ fn a_term_that_expires_before_its_failure_arrives_is_not_recorded_as_failed() {
 }
 
 #[test]
-fn held_up_work_is_reported_only_for_the_latest_term() {
-    for (token, reports) in [(TOKEN, 1), (TOKEN - 1, 0)] {
-        let rules = CallbackRules::for_test(CallbackWait::SafetyMargin);
-        let calls = Arc::new(CallQueue::new(rules));
-        let mut driven = DrivenElection::contending(ElectionFixture::elector(), Some(calls));
-        driven.win();
-        driven.command(Command::WorkHeldUp { token });
-        assert_eq!(driven.fixture.reported().errors.len(), reports);
-    }
-}
-
-#[test]
 fn a_leader_that_is_made_a_candidate_answers_without_a_release() {
     let mut driven = DrivenElection::leading();
     let (done, answer) = bounded(1);
@@ -182,7 +148,7 @@ fn a_win_after_a_stop_has_returned_is_neither_a_promotion_nor_a_demotion() {
 fn on_new_leader_is_called_once_for_a_term_that_was_out_of_sight_for_a_while() {
     let mut driven = DrivenElection::contending(ElectionFixture::elector(), None);
     let effects = [Some(leader(1)), None, Some(leader(1)), Some(leader(2))].map(Effect::LeaderChanged).into();
-    let decision = MachineDecision { decided_at: Instant::now(), is_guarded: false, effects };
+    let decision = MachineDecision { decided_at: Instant::now(), hold: None, effects };
     driven.election.apply(decision, &mut Vec::new());
     assert_eq!(driven.fixture.reported().leaders, [leader(1), leader(2)]);
 }
@@ -191,19 +157,20 @@ fn on_new_leader_is_called_once_for_a_term_that_was_out_of_sight_for_a_while() {
 #[test]
 fn other_threads_see_when_the_clean_up_has_ended() {
     let mut driven = DrivenElection::leading();
-    driven.start_work(TOKEN).expect("it leads");
+    let work = driven.leadership().hold_for_work().expect("it leads");
     driven.step_down();
     assert!(matches!(driven.election.shared.lease_use(), LeaseUse::InUse));
 
     let returned_at = Instant::now();
-    driven.command(Command::WorkReturned { token: TOKEN, failure: None, noted: None });
+    drop(work);
+    driven.give(Input::Tick);
     assert!(matches!(driven.election.shared.lease_use(), LeaseUse::CleanedUpAt(at) if at >= returned_at));
 }
 
 #[test]
 fn the_grace_period_of_a_rebalanced_service_begins_when_its_start_returns() {
     let mut driven = DrivenElection::leading();
-    driven.start_work(TOKEN).expect("it leads");
+    let _work = driven.leadership().hold_for_work().expect("it leads");
     driven.leadership().start_service(|_| {
         driven.command(Command::Rebalance { longest_start: HOUR });
         driven.skip(10 * SECOND);
@@ -224,12 +191,13 @@ fn late_work_is_logged_unless_it_is_harmless() {
         let mut fixture = ElectionFixture::elector();
         Arc::get_mut(&mut fixture.handle).expect("it is not shared yet").ignores_late_work =
             ignores_late_work;
-        let driven = DrivenElection::contending(fixture, None);
+        let mut driven = DrivenElection::contending(fixture, None);
 
         // The clean-up began at the clock's origin and has no lease, so it is late.
         let timing = Timing { safety_margin: Duration::ZERO, ..timing() };
-        let clean_up = CleanUp::begin(TOKEN, Reason::Expired, Instant::from_millis(0), timing);
-        assert_eq!(logged_by(|| driven.election.warn_if_late(&clean_up)).len(), warnings);
+        let clean_up = Arc::new(CleanUp::begin(TOKEN, Reason::Expired, Instant::from_millis(0), timing));
+        driven.election.term = AnnouncedTerm::Demoted { clean_up, is_open: true };
+        assert_eq!(logged_by(|| driven.give(Input::Tick)).len(), warnings);
     }
 }
 

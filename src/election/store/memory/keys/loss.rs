@@ -99,13 +99,14 @@ impl GroupKeys {
     pub(super) fn restore(
         &mut self,
         request: &AcquireRequest,
+        has_expired: bool,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
         if self.is_held_by_another(request) {
             return Ok(self.look(server.now).into());
         }
         self.note_loss(request, server);
-        if !self.may_restore(request, server.now) {
+        if !self.may_restore(request, has_expired, server.now) {
             return Ok(self.look(server.now).into());
         }
         let replicas = self.check_replicas(request.strict, server)?;
@@ -124,8 +125,9 @@ impl GroupKeys {
         Ok(replicas.reply(Answer::Renewed { left: Duration::ZERO, resign: false, proved_at: None }, server))
     }
 
-    /// Whether the lease is parked, and the record has neither a later term nor the end of this one.
-    fn may_restore(&self, request: &AcquireRequest, now: Duration) -> bool {
+    /// Whether the lease is parked, and the record has neither a later term nor the end of this one. A lease that has
+    /// expired need not be parked, but only its own record shows that no later term has begun.
+    fn may_restore(&self, request: &AcquireRequest, has_expired: bool, now: Duration) -> bool {
         let token = request.floor;
         if self.highest_token() > token {
             return false;
@@ -134,6 +136,9 @@ impl GroupKeys {
         if recorded.is_some_and(|term| term.holder != request.caller.id || term.until == Some(Duration::ZERO))
         {
             return false;
+        }
+        if has_expired {
+            return recorded.is_some();
         }
 
         let has_vanished = recorded.is_some_and(|term| term.until > Some(now));

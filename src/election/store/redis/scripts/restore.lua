@@ -1,6 +1,7 @@
 -- Puts back a lease that the server has lost, and its record, so that its leader keeps the term. includes/loss.lua has the rules.
 -- KEYS: lease, term.
--- ARGV: the fields of a caller, which includes/follow.lua describes. Its floor is the token of its term.
+-- ARGV: whether the lease has expired (1 or 0); the fields of a caller, which includes/follow.lua describes. Its floor is the
+-- token of its term.
 -- Returns 'renewed', 0 and what `describe_data_set` returns; 'vacant'; or what includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
@@ -11,17 +12,20 @@
 --#include "includes/quorum.lua"
 
 local lease, term_key = unpack(KEYS)
-local caller = new_caller(unpack(ARGV))
+local has_expired = ARGV[1] == '1'
+local caller = new_caller(unpack(ARGV, 2))
 local token = digits(caller.floor)
 
--- Whether the lease is parked, and the record has neither a later term nor the end of this one.
+-- Whether the lease is parked, and the record has neither a later term nor the end of this one. A lease that has expired
+-- need not be parked, but only its own record shows that no later term has begun.
 local function may_restore(last, now)
   if math.max(tonumber(last.token) or 0, tonumber(last.floor) or 0) > caller.floor then return false end
 
-  if caller.is_ephemeral and not last.token then return true end
-
   local is_recorded = last.token == token
   if is_recorded and (last.holder ~= caller.id or last['until'] == '0') then return false end
+  if has_expired then return is_recorded end
+
+  if caller.is_ephemeral and not last.token then return true end
 
   local has_vanished = is_recorded and (tonumber(last['until']) or 0) > now
   return has_vanished or (tonumber(last.lost_at) or 0) + caller.ttl > now

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::election::model::{Action, LONGEST_TOKEN, Rank};
-use crate::election::store::standbys::slot_fields;
 
 const WAIT: Duration = Duration::from_secs(6);
 const RANK: &str = "6553509223372036854775808";
@@ -41,8 +40,6 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
     let seek = |key: Option<&str>| {
         job(JobScript::SeekVolunteer { token: 42, lasted: WAIT, unreachable_key: key.map(Box::from) })
     };
-    let entries = Vec::from_iter(slot_fields().map(|[entry, _rank]| entry));
-    let entries = Vec::from_iter(entries.iter().map(String::as_str));
     for (operation, script, arguments) in [
         (
             operation(ACQUIRES),
@@ -86,7 +83,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         ),
         (seek(None), script!("seek_volunteer.lua"), &["42", "6000", ""]),
         (seek(Some("key")), script!("seek_volunteer.lua"), &["42", "6000", "key"]),
-        (job(JobScript::CountStandbys), script!("read_standbys.lua"), &entries),
+        (job(JobScript::RecordOverrun { token: 42 }), script!("record_overrun.lua"), &["me", "42"]),
         (
             job(JobScript::Relay { text: "return 1", arguments: vec!["a".into(), "bc".into()] }),
             "return 1",
