@@ -84,6 +84,8 @@ pub struct Elector {
     runtime: Arc<Runtime>,
     election: Arc<ElectionHandle>,
     receivers: EventReceivers,
+    /// False under `wait_for_callbacks(false)`, which says that the channels only notify too.
+    awaits_reader: bool,
     /// Lists the leader work, for the warning about different jobs in one group. `None` without leader work, and after a
     /// stop.
     listing: Mutex<Option<JobListing>>,
@@ -113,6 +115,8 @@ impl Elector {
     /// [guards](Leadership::hold_release) and [callbacks](Builder::wait_for_callbacks). In this time it also waits for a
     /// callback that is running. If the store answers, the call takes one or two round trips after the work has returned.
     /// On a very busy machine it can take 0.8 s longer, and a slow logger or waker can add 250 ms each.
+    ///
+    /// If the job outlasts its grace period, the lease is left to expire. The call returns an error before that, so that you can exit.
     ///
     /// The error counts the threads that are stuck in your code or in a DNS lookup, except for lookups that only watch
     /// for a failover, and background refreshes of a login [with a lifetime](super::Credentials::valid_for). A logger, waker
@@ -221,6 +225,10 @@ impl Elector {
                 }
             };
 
+            if self.election.leader_work.kind().is_some() {
+                // The term is visible before the driver has started the builder's work, which goes first.
+                self.runtime.driver.ping(PING_LIMIT);
+            }
             match self.election.leader_work.run_here(leadership.clone(), &mut work) {
                 Ok(()) => {}
                 // The term ended before the work could start.
@@ -413,6 +421,7 @@ impl Elector {
     /// [`safety_margin`](Builder::safety_margin) until you receive the demotion, and then until you drop it, up to the
     /// [`grace_period`](Builder::grace_period). So drop it before you call [`stop`](Self::stop). A term that has a
     /// [spawned job](Leadership::spawn) or a [guard](Leadership::hold_release) waits for those instead.
+    /// If your reader only notifies, set [`wait_for_callbacks(false)`](Builder::wait_for_callbacks).
     ///
     /// The channel disconnects when the elector stops, so end your loop on an error. The last demotion can still be
     /// received, but `select!` may see another channel's disconnect first. So treat the end of such a loop as a demotion.
@@ -436,7 +445,9 @@ impl Elector {
     /// ```
     #[must_use]
     pub fn on_demote(&self) -> Receiver<Demotion> {
-        self.election.shared.expect_reader();
+        if self.awaits_reader {
+            self.election.shared.expect_reader();
+        }
         self.receivers.demote.clone()
     }
 
@@ -752,13 +763,13 @@ impl Elector {
             Ok(None) => Ok(()),
             Err(RecvTimeoutError::Disconnected) => Err(self.end_error()),
             Err(RecvTimeoutError::Timeout) => {
-                let outlook = match self.election.shared.check_health() {
-                    Err(overrun) => overrun.to_string(),
-                    Ok(()) => format!("it expires within {:?}", self.runtime.timing.ttl),
+                let (group, ttl) = (self.election.group.name(), self.runtime.timing.ttl);
+                let message = match self.election.shared.check_health() {
+                    Err(overrun) => format!("stepped down in group {group:?}, but {overrun}"),
+                    Ok(()) => format!(
+                        "stepped down, but the lease of group {group:?} is not released yet; it expires within {ttl:?}"
+                    ),
                 };
-                let group = self.election.group.name();
-                let message =
-                    format!("stepped down, but the lease of group {group:?} is not released yet; {outlook}");
                 Err(self.timeout_error(message))
             }
         }

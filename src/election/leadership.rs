@@ -25,6 +25,7 @@ mod state;
 use std::fmt;
 use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Weak};
+use std::thread::ThreadId;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, never, select};
@@ -113,7 +114,8 @@ pub struct Leadership {
 /// Whether the thread that owns a `Leadership` counts as the term's job. `owner.rs` has the rules.
 #[derive(Default)]
 struct Ownership {
-    is_job: bool,
+    /// The thread that has handed the value out for the job.
+    given_by: Option<ThreadId>,
 }
 
 /// # Giving up the term
@@ -576,7 +578,7 @@ impl Leadership {
     pub(crate) fn is_handing_over(&self) -> bool {
         let state = self.shared.lock();
         let is_latest_term = state.last_token == Some(self.token);
-        let has_job = state.guards.hold().is_some();
+        let has_job = state.guards.hold().is_some() || (state.guards.awaits_reader() && state.keeps_lease);
         is_latest_term && state.has_ended_early && has_job && !state.has_given_up_on_job()
     }
 }

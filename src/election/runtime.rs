@@ -107,7 +107,7 @@ impl Runtime {
     pub(crate) fn start(settings: Settings) -> Result<Started, Error> {
         let work = settings.work_kind().zip(settings.work()?);
         settings.log_replaced_functions();
-        let timing = settings.options.check()?;
+        let timing = settings.callbacks.allow_for(settings.options.check()?);
         let group = settings.checked_group()?;
         let wants_job = settings.is_candidate && (work.is_some() || settings.callbacks.on_promote.is_some());
         let Settings { store, identity, callbacks, report_callbacks, ignores_late_work, .. } = settings;

@@ -148,6 +148,16 @@ fn a_handover_waits_for_no_reader_whose_job_is_known_or_never_began() {
 }
 
 #[test]
+fn a_handover_waits_for_no_reader_that_only_notifies() {
+    let store = MemoryStore::new();
+    let one = start(job(&store, LONG).wait_for_callbacks(false));
+    let demotions = one.on_demote();
+    one.on_promote().recv_timeout(CAP).expect("it leads").step_down();
+    let _kept = demotions.recv_timeout(CAP).expect("a demotion");
+    wait_until(|| !holds_lease(&one, &store));
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_demotion_that_is_kept_holds_the_lease_only_for_the_grace_period_and_is_no_overrun() {
     let store = MemoryStore::new();
@@ -188,10 +198,23 @@ fn an_on_promote_that_loops_keeps_the_lease_after_a_step_down_and_says_why() {
     let error = one.health().expect_err("the job overruns");
     assert_eq!(error.kind(), ErrorKind::Overrun);
     assert!(error.to_string().contains("on_promote has not returned"), "{error}");
+    let waited = one.wait_for_leadership(MS).expect_err("it does not lead");
+    assert_eq!(waited.kind(), ErrorKind::Timeout, "a slow callback ends no wait");
 
     is_running.store(false, Ordering::SeqCst);
     leads(&two);
     wait_until(|| one.health().is_ok());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stop_that_gives_up_on_its_job_returns_in_time_to_exit() {
+    let store = MemoryStore::new();
+    let (one, is_running) = looping(job(&store, SAFE_TTL));
+
+    assert_eq!(one.stop().expect_err("the job still runs").kind(), ErrorKind::Overrun);
+    assert!(holds_lease(&one, &store));
+    is_running.store(false, Ordering::SeqCst);
 }
 
 #[test]
@@ -213,6 +236,19 @@ fn a_job_that_does_not_stop_loses_the_lease_if_another_instance_must_take_over()
         leads(&two);
         is_running.store(false, Ordering::SeqCst);
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_heartbeat_limits_a_guard_that_never_gives_a_sign_of_life() {
+    let store = MemoryStore::new();
+    let one = start(job(&store, SAFE_TTL).heartbeat(100 * MS));
+    let term = leads(&one);
+    let _hanging = term.hold_release().expect("it leads");
+    let two = start(job(&store, SAFE_TTL));
+
+    term.step_down();
+    leads(&two);
 }
 
 #[test]
@@ -275,7 +311,11 @@ fn the_panic_of_a_requests_handler_ends_no_term() {
     let of_callback = || stored.lock().expect("no panic").clone();
     wait_until(|| of_callback().is_some());
 
-    for leadership in [one.leadership(), of_callback()] {
+    let (cloned, clones) = unbounded();
+    let of_job = Arc::clone(&stored);
+    leads(&one).spawn(move |_| Ok(cloned.send(of_job.lock().expect("no panic").clone())?));
+
+    for leadership in [one.leadership(), of_callback(), clones.recv_timeout(CAP).expect("a clone")] {
         panic_with(leadership.expect("it leads")).join().expect_err("it panics");
         assert!(one.is_leader());
     }

@@ -234,7 +234,7 @@ impl Bug {
             Self::CallbacksNotAwaited if job.hold == Some(Hold::Callbacks) => job.hold = None,
             Self::CallbacksCountAsJob if job.hold == Some(Hold::Callbacks) => job.hold = Some(Hold::Guard),
             Self::JobCountsAsCallback if job.hold == Some(Hold::LeaderWork) => {
-                job.hold = Some(Hold::Callbacks)
+                job.hold = Some(Hold::Callbacks);
             }
             Self::ReaderNotAwaited if job.hold.is_some_and(Hold::is_reader) => job.hold = None,
             Self::UnreadDemotionCountsAsTaken if job.hold == Some(Hold::UnreadDemotion) => {

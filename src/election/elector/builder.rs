@@ -182,6 +182,7 @@ impl Builder {
         let participant =
             Participant::Elector { is_candidate: self.settings.is_candidate, priority: self.priority };
         let has_work = self.settings.work_kind().is_some();
+        let awaits_reader = !self.settings.callbacks.only_notify;
         let Started { runtime, stopper, store, .. } = Runtime::start(self.settings)?;
 
         // This process lists its jobs, to warn if two different ones share a group. It tells jobs of `every` apart by
@@ -206,6 +207,7 @@ impl Builder {
             runtime,
             election,
             receivers,
+            awaits_reader,
             listing: Mutex::new(listing),
             in_run: Mutex::default(),
         })
@@ -355,7 +357,7 @@ impl Builder {
     }
 
     /// How long leader work, [guards](Leadership::hold_release) and [callbacks](Self::wait_for_callbacks) may take to finish after
-    /// their term. May be any value.
+    /// their term. May be any value, but with awaited callbacks it is at least 100 ms.
     ///
     /// What takes longer is reported as an [`Overrun`](crate::election::ErrorKind::Overrun). Until it ends, [`Elector::health`] fails, and
     /// this instance does not contend.
@@ -513,7 +515,7 @@ impl Builder {
     ///
     /// With `false`, the callbacks delay no release, never fail [`Elector::health`], and are not watched by the heartbeat. They are also
     /// called for terms that have long ended, unless they fall more than 256 calls behind. Leader work waits for `on_promote` for at
-    /// most 5 s. Do not start a job from such a callback, which can be late by a whole term.
+    /// most 5 s, and a release does not wait for a [channel's reader](Elector::on_demote) either. Do not start a job from such a callback, which can be late by a whole term.
     ///
     /// Defaults to `true`.
     ///

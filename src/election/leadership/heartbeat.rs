@@ -70,8 +70,12 @@ impl Heartbeat {
     /// The last sign of life, if the job is watched. It is in the future while the job sleeps.
     pub(super) fn alive_at(&self) -> Option<Instant> {
         let job_runs = self.is_watched && !self.is_done && !self.awaits_start;
-        let latest_sign = self.last_sign.max(self.others_sleep_until.unwrap_or(self.last_sign));
-        (job_runs || self.is_in_on_promote).then_some(latest_sign)
+        (job_runs || self.is_in_on_promote).then(|| self.latest_sign())
+    }
+
+    /// The last sign of life, or the end of any sleep.
+    pub(super) fn latest_sign(&self) -> Instant {
+        self.others_sleep_until.map_or(self.last_sign, |end| end.max(self.last_sign))
     }
 
     /// Whether nothing but `on_promote` has ever been watched.

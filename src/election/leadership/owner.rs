@@ -12,7 +12,7 @@ use crate::election::model::Error;
 
 impl Clone for Ownership {
     fn clone(&self) -> Self {
-        Self { is_job: self.is_job && is_caught() }
+        Self { given_by: self.given_by.filter(|giver| *giver == thread::current().id()) }
     }
 }
 
@@ -20,14 +20,14 @@ impl Leadership {
     /// The value for `on_promote` or the channel of promotions.
     pub(crate) fn for_job(&self) -> Self {
         let mut leadership = self.clone();
-        leadership.ownership.is_job = true;
+        leadership.ownership.given_by = Some(thread::current().id());
         leadership
     }
 
     /// A clone that we keep ourselves.
     pub(super) fn unowned(&self) -> Self {
         let mut leadership = self.clone();
-        leadership.ownership.is_job = false;
+        leadership.ownership.given_by = None;
         leadership
     }
 }
@@ -35,7 +35,7 @@ impl Leadership {
 impl Drop for Leadership {
     fn drop(&mut self) {
         // A panic that we catch is reported there, with its message.
-        if self.ownership.is_job && thread::panicking() && !is_caught() && self.is_valid() {
+        if self.ownership.given_by.is_some() && thread::panicking() && !is_caught() && self.is_valid() {
             self.fail_with(Error::thread_panicked(), IfEnded::Ignore);
         }
     }

@@ -140,7 +140,7 @@ pub(super) struct ElectorState {
     lease_until: Option<Instant>,
     lease_use: LeaseUse,
     /// Whether the driver still renews the lease.
-    keeps_lease: bool,
+    pub(super) keeps_lease: bool,
     /// When this instance last began to wait for a parked lease.
     parked_since: Option<Instant>,
     pub(super) term: Option<ProvenTerm>,
@@ -204,7 +204,7 @@ impl Guards {
     }
 
     /// A reader that has spawned its job, or has taken a guard, is known by that.
-    fn awaits_reader(&self) -> bool {
+    pub(super) fn awaits_reader(&self) -> bool {
         self.has_reader && self.reader_may_work && !self.covers_job
     }
 }
@@ -289,7 +289,11 @@ impl ElectorState {
             Some(Err(error)) => Err(error.clone()),
             // Keep waiting for callbacks, which may only be slow. An error here would make `Elector::run` return, and
             // leave the next term without its work.
-            None if self.guards.has_failed_clean_up || self.guards.hold() == Some(Hold::Callbacks) => Ok(()),
+            None if self.guards.has_failed_clean_up
+                || matches!(self.guards.hold(), Some(Hold::OnPromote | Hold::Callbacks)) =>
+            {
+                Ok(())
+            }
             None => self.check_overrun(),
         }
     }
@@ -760,7 +764,10 @@ impl SharedState {
 
     /// The job's last sign of life, if it is watched.
     pub(crate) fn alive_at(&self) -> Option<Instant> {
-        self.lock().heartbeat.as_ref()?.alive_at()
+        let state = self.lock();
+        let heartbeat = state.heartbeat.as_ref()?;
+        // Whatever overruns is watched, even a guard whose holder has never called `alive()`.
+        if state.overrun().is_some() { Some(heartbeat.latest_sign()) } else { heartbeat.alive_at() }
     }
 
     /// Looks for a use of the heartbeat that would hide a hang, and returns the warning to log. Marks that warning as

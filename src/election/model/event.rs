@@ -9,7 +9,7 @@ use crate::base::Instant;
 /// The end of a term.
 ///
 /// One from the channel of [`Elector::on_demote`](crate::election::Elector::on_demote) holds the lease until you drop it. A clone does not.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Demotion {
     /// The token of the term that ended.
@@ -49,6 +49,17 @@ impl Demotion {
 
     pub(crate) fn new(token: u64, reason: Reason, at: Instant, deadline: Instant) -> Self {
         Self { token, reason, at, deadline, hold: ReaderHold::default() }
+    }
+}
+
+impl fmt::Debug for Demotion {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Demotion")
+            .field("token", &self.token)
+            .field("reason", &self.reason)
+            .field("at", &self.at)
+            .field("deadline", &self.deadline)
+            .finish()
     }
 }
 

@@ -1,6 +1,5 @@
 //! The user's code for which a release waits.
 
-use std::fmt;
 use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
@@ -54,9 +53,3 @@ impl PartialEq for ReaderHold {
 }
 
 impl Eq for ReaderHold {}
-
-impl fmt::Debug for ReaderHold {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("..")
-    }
-}

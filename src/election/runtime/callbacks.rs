@@ -28,6 +28,8 @@ use crate::base::{caught, log};
 use crate::election::leadership::{Leadership, ReleaseGuard};
 use crate::election::model::{Demotion, Error, Hold, Timing};
 
+const SHORTEST_GRACE_PERIOD: Duration = Duration::from_millis(100);
+
 /// Gets the shard's name.
 type CallbackFunction<T> = Box<dyn FnMut(&str, T) + Send>;
 
@@ -61,6 +63,13 @@ impl CallbackRules {
 }
 
 impl Callbacks {
+    /// Gives awaited callbacks a moment, since even an empty one would overrun a grace period of zero.
+    pub(crate) fn allow_for(&self, timing: Timing) -> Timing {
+        let is_awaited = self.rules(timing).is_some_and(|rules| rules.is_awaited);
+        let shortest = if is_awaited { SHORTEST_GRACE_PERIOD } else { Duration::ZERO };
+        Timing { grace_period: timing.grace_period.max(shortest), ..timing }
+    }
+
     /// The rules for these callbacks, or `None` if neither is set.
     pub(crate) fn rules(&self, timing: Timing) -> Option<CallbackRules> {
         let rules = CallbackRules {

@@ -149,6 +149,7 @@ impl Stopper {
         // Redis operation may take, counted from here because they keep running during the waits below.
         let lookup_deadline = deadline.min(Instant::now() + self.runtime.timing.call_limit);
 
+        let deadline = deadline.min(self.runtime.time_to_exit());
         let callbacks_left = self.wait_for_callbacks(deadline);
         let work_left = self.join_leader_work(deadline);
         self.join_ended_threads();
@@ -376,6 +377,16 @@ impl Runtime {
             }
         }
         last_end.min(Instant::now())
+    }
+
+    /// When a stop must return because it has given up on a job. The process can then exit before that job's lease expires.
+    fn time_to_exit(&self) -> Instant {
+        let elections = self.elections();
+        let leases = elections.values().filter_map(|election| {
+            let (token, _) = election.shared.status().overrun?;
+            Some(election.shared.lease_remaining(token))
+        });
+        leases.min().map_or(Instant::NEVER, |left| Instant::now() + left / 2)
     }
 
     /// The first error with which an election has ended.

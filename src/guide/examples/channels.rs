@@ -2,7 +2,7 @@
 
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
-use std::time::Duration;
+use std::{thread, time::Duration};
 use taskrunner::crossbeam_channel::{Receiver, select, unbounded};
 use taskrunner::election::Elector;
 
@@ -11,28 +11,31 @@ fn print_changes(elector: Elector, stop: &Receiver<()>) -> Result<(), Box<dyn st
     let on_promote = elector.on_promote();
     let on_demote = elector.on_demote();
     let on_error = elector.on_error();
-    loop {
-        select! {
-            recv(on_promote) -> leadership => match leadership {
-                Ok(_) => println!("I am now the leader"),
-                Err(_) => break,
-            },
-            recv(on_demote) -> demotion => match demotion {
-                Ok(_) => println!("I am no longer the leader"),
-                Err(_) => break,
-            },
-            recv(on_error) -> error => match error {
-                Ok(error) => println!("election error: {error}"),
-                Err(_) => break,
-            },
-            recv(stop) -> _ => elector.stop()?, // Disconnects the channels, which ends the loop.
+    thread::scope(|scope| {
+        loop {
+            select! {
+                recv(on_promote) -> leadership => match leadership {
+                    Ok(_) => println!("I am now the leader"),
+                    Err(_) => break,
+                },
+                recv(on_demote) -> demotion => match demotion {
+                    Ok(_) => println!("I am no longer the leader"),
+                    Err(_) => break,
+                },
+                recv(on_error) -> error => match error {
+                    Ok(error) => println!("election error: {error}"),
+                    Err(_) => break,
+                },
+                // The stop waits for this thread to handle the demotion, and then disconnects the channels.
+                recv(stop) -> _ => drop(scope.spawn(|| elector.stop())),
+            }
         }
-    }
+    });
     // `select!` may have seen a disconnect before the last demotion.
     if on_demote.recv().is_ok() {
         println!("I am no longer the leader");
     }
-    Ok(())
+    Ok(elector.stop()?) // A second call returns the outcome of the first.
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {

@@ -71,7 +71,7 @@ fn a_stop_that_fails_says_that_the_call_still_blocks() {
 
 #[test]
 fn a_stuck_callback_says_that_its_call_still_blocks() {
-    for_both(&WAITS[..2], |program| {
+    for_both(&[None], |program| {
         let (_unblock, has_begun, on_promote) = deaf_job();
         let instance = Program { grace_period: 50 * MS, on_promote, ..program }.start();
         has_begun.recv_timeout(CAP).expect("the call begins");

@@ -450,7 +450,7 @@ impl Fleet {
                     self.check_promotion(address, token);
                     match fails_after {
                         Some(delay) => {
-                            self.end_work_at(now.at + delay, address, token, Input::JobFailed { token })
+                            self.end_work_at(now.at + delay, address, token, Input::JobFailed { token });
                         }
                         None => self.terms += 1,
                     }

@@ -299,7 +299,8 @@ impl<C: Chance> World<'_, C> {
         self.checker.holds(now, fits, || format!("instance {who} is promoted after {:?}", it.last_event));
         it.last_event = LastEvent::Promoted(token);
         it.proof = Some(Proof { token, since: now, until });
-        let reader = Reader { token, takes_demotion: it.turns % 2 == 0, awaited_until: Instant::NEVER };
+        let reader =
+            Reader { token, takes_demotion: it.turns.is_multiple_of(2), awaited_until: Instant::NEVER };
         it.reader = it.settings.has_reader.then_some(reader);
         let begins = it.settings.works;
         self.checker

@@ -189,6 +189,7 @@ impl CallQueue {
         let overruns = |term: &TermCall| term.election.shared.is_overrun();
         progress.is_stuck = overruns(&running.term) || next.is_some_and(|(term, _)| overruns(term));
         if let Some((term, Callback::OnPromote)) = next
+            && self.rules.has_on_promote
             && !progress.is_stuck
         {
             // Time spent behind earlier calls does not count, or a backlog that moves would look stuck.

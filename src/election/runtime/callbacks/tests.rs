@@ -128,6 +128,27 @@ fn a_slow_call_that_nothing_else_reports_is_logged_once() {
 }
 
 #[test]
+fn awaited_callbacks_get_a_moment_even_without_a_grace_period() {
+    let timing = Timing { grace_period: Duration::ZERO, ..timing() };
+    for only_notify in [true, false] {
+        let callbacks = Callbacks { on_demote: Some(Box::new(|_, _| {})), only_notify, on_promote: None };
+        assert_eq!(callbacks.allow_for(timing).grace_period.is_zero(), only_notify);
+    }
+}
+
+#[test]
+fn without_on_promote_a_call_holds_up_no_start() {
+    let rules = CallbackRules { has_on_promote: false, ..CallbackRules::for_test(true) };
+    let (shards, queue) = ([0, 1].map(ElectionFixture::shard), CallQueue::new(rules));
+    promote(&queue, &shards[0], 1);
+    begin_call(&queue);
+    promote(&queue, &shards[1], 1);
+
+    queue.backdate(6 * SECOND);
+    assert!(queue.check_progress().report.is_none());
+}
+
+#[test]
 fn a_stop_warns_of_shards_without_their_on_demote_unless_the_callbacks_only_notify() {
     for (is_awaited, warnings) in [(true, 1), (false, 0)] {
         let shard = ElectionFixture::shard(0);

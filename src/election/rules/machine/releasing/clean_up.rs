@@ -5,7 +5,8 @@
 //! grace period is an *overrun*, which is reported. The lease is then left to expire in these cases:
 //!
 //! - The elector is stopping, the job has failed, an operator has asked for a resignation, or the user has set the grace period.
-//! - The job has missed its heartbeat. If that has ended the term, the lease is not renewed even in the grace period.
+//! - The job has missed its heartbeat. If that has ended the term, this also holds within the grace period, for as long
+//!   as the job stays silent.
 //! - Only callbacks are left, which may have no job to stop.
 //!
 //! A reader of the three channels never overruns. It has the safety margin to take its demotion, and the grace period to

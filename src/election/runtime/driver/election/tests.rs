@@ -186,6 +186,18 @@ fn the_grace_period_of_a_rebalanced_service_begins_when_its_start_returns() {
 }
 
 #[test]
+fn a_reader_may_make_fenced_writes_until_the_release() {
+    let mut driven = DrivenElection::leading();
+    let term = driven.leadership();
+    driven.election.shared.expect_reader();
+    driven.step_down();
+    assert!(term.is_handing_over());
+
+    driven.skip(SECOND);
+    assert!(!term.is_handing_over());
+}
+
+#[test]
 fn late_work_is_logged_unless_it_is_harmless() {
     for (ignores_late_work, warnings) in [(false, 1), (true, 0)] {
         let mut fixture = ElectionFixture::elector();
