@@ -1,19 +1,21 @@
 //! A candidate that uses `Elector`. On request it is also built against an earlier commit, so it uses no other file.
 //!
-//! It logs if `RUST_LOG` is set, and has a job that blocks if [`BLOCKS`] is.
+//! It logs if `RUST_LOG` is set, has a job that blocks if [`BLOCKS`] is, and uses the three channels if [`READS`] is.
 
 use std::io::Read;
 use std::net::Shutdown;
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, SystemTime};
-use std::{env, io, process};
+use std::{env, io, process, thread};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use signal_hook::consts::SIGTERM;
+use taskrunner::crossbeam_channel::select;
 use taskrunner::election::{Elector, Leadership, WorkResult};
 
-/// The name of an environment variable.
+// The names of environment variables.
 pub(crate) const BLOCKS: &str = "CANDIDATE_BLOCKS";
+pub(crate) const READS: &str = "CANDIDATE_READS";
 
 pub(crate) fn main() {
     let [.., port, group] = &Vec::from_iter(env::args())[..] else { panic!("expected a port and a group") };
@@ -26,13 +28,16 @@ pub(crate) fn main() {
     if env::var_os(BLOCKS).is_some() {
         builder = builder.lead(block);
     }
-    let elector = builder
-        .on_promote(|_| announce_promotion())
-        .on_demote(|_| {})
+    let reads = env::var_os(READS).is_some();
+    if !reads {
         // The parent fails on an unexpected line.
-        .on_error(|error| println!("error: {error}"))
-        .start()
-        .expect("the elector starts");
+        builder = builder.on_error(|error| println!("error: {error}"));
+        builder = builder.on_promote(|_| announce_promotion()).on_demote(|_| {});
+    }
+    let elector = builder.start().expect("the elector starts");
+    if reads {
+        start_reader(&elector);
+    }
     let events = elector.events();
     while elector.status().leader.is_none() && !wait_for_input(&signal, Some(Duration::ZERO)) {
         // A timeout only repeats the checks.
@@ -42,6 +47,19 @@ pub(crate) fn main() {
     println!("ready {}", elector.key());
     wait_for_input(&signal, None);
     elector.stop().expect("the elector stops");
+}
+
+/// The Go original's example, with its reader on a thread of its own.
+fn start_reader(elector: &Elector) {
+    let (promotions, demotions, errors) = (elector.on_promote(), elector.on_demote(), elector.on_error());
+    let read = move || {
+        select! {
+            recv(promotions) -> leadership => leadership.map(|_| announce_promotion()),
+            recv(demotions) -> demotion => demotion.map(drop),
+            recv(errors) -> error => error.map(|error| println!("error: {error}")),
+        }
+    };
+    thread::spawn(move || while read().is_ok() {});
 }
 
 fn block(leadership: Leadership) -> WorkResult {

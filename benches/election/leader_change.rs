@@ -12,7 +12,7 @@ use harness::Server;
 use harness::bench::report::{self, median, number, percentile};
 
 use crate::candidate::{Kind, TTL};
-use crate::elector::BLOCKS;
+use crate::elector::{BLOCKS, READS};
 use crate::etcd::EtcdGroup;
 use crate::group::Group;
 
@@ -61,13 +61,14 @@ pub(crate) fn measure_handovers(quick: bool) {
     }
 }
 
-/// The handover to one follower, in programs that log and whose job waits in `interruptible`.
+/// The handover to one follower, in programs that read channels, that log, and whose job waits in `interruptible`.
 pub(crate) fn measure_programs(quick: bool) {
     report::header(&["handover", "build", "p50 / p99, ms", "taskrunner's share of that"]);
     let server = Server::start();
     let (logs, blocks) = (("RUST_LOG", "info"), (BLOCKS, "1"));
     let programs = [
         ("callbacks only", &[][..]),
+        ("channels only", &[(READS, "1")]),
         ("with the log at the level info", &[logs]),
         ("with a job that blocks", &[blocks]),
         ("with both", &[logs, blocks]),

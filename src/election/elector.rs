@@ -116,7 +116,8 @@ impl Elector {
     /// callback that is running. If the store answers, the call takes one or two round trips after the work has returned.
     /// On a very busy machine it can take 0.8 s longer, and a slow logger or waker can add 250 ms each.
     ///
-    /// If the job outlasts its grace period, the lease is left to expire. The call returns an error before that, so that you can exit.
+    /// If the job outlasts its grace period, the lease is left to expire. If it was renewed until then, the call returns an
+    /// error before that, so that you can exit.
     ///
     /// The error counts the threads that are stuck in your code or in a DNS lookup, except for lookups that only watch
     /// for a failover, and background refreshes of a login [with a lifetime](super::Credentials::valid_for). A logger, waker

@@ -249,6 +249,8 @@ fn a_heartbeat_limits_a_guard_that_never_gives_a_sign_of_life() {
 
     term.step_down();
     leads(&two);
+    let report = one.on_error().recv_timeout(CAP).expect("an overrun").to_string();
+    assert!(report.contains("the job may run twice"), "{report}");
 }
 
 #[test]

@@ -762,12 +762,16 @@ impl SharedState {
         }
     }
 
-    /// The job's last sign of life, if it is watched.
-    pub(crate) fn alive_at(&self) -> Option<Instant> {
+    /// The job's last sign of life, if it is watched. Whatever overruns is, even a guard whose holder has never called
+    /// `alive()`. `may_overrun` says that the machine is about to decide that.
+    pub(crate) fn alive_at(&self, may_overrun: bool) -> Option<Instant> {
         let state = self.lock();
         let heartbeat = state.heartbeat.as_ref()?;
-        // Whatever overruns is watched, even a guard whose holder has never called `alive()`.
-        if state.overrun().is_some() { Some(heartbeat.latest_sign()) } else { heartbeat.alive_at() }
+        if may_overrun || state.overrun().is_some() {
+            Some(heartbeat.latest_sign())
+        } else {
+            heartbeat.alive_at()
+        }
     }
 
     /// Looks for a use of the heartbeat that would hide a hang, and returns the warning to log. Marks that warning as

@@ -8,7 +8,7 @@ use crate::base::Instant;
 
 /// The end of a term.
 ///
-/// One from the channel of [`Elector::on_demote`](crate::election::Elector::on_demote) holds the lease until you drop it. A clone does not.
+/// One from the channel of [`Elector::on_demote`](crate::election::Elector::on_demote) can hold the lease until you drop it. A clone never does.
 #[derive(Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Demotion {

@@ -3,11 +3,11 @@
 #![allow(clippy::print_stdout, reason = "an example prints")]
 
 use std::{thread, time::Duration};
-use taskrunner::crossbeam_channel::{Receiver, select, unbounded};
+use taskrunner::crossbeam_channel::{Receiver, never, select, unbounded};
 use taskrunner::election::Elector;
 
 /// Owns the elector, so that a panic here ends the candidacy.
-fn print_changes(elector: Elector, stop: &Receiver<()>) -> Result<(), Box<dyn std::error::Error>> {
+fn print_changes(elector: Elector, mut stop: Receiver<()>) -> Result<(), Box<dyn std::error::Error>> {
     let on_promote = elector.on_promote();
     let on_demote = elector.on_demote();
     let on_error = elector.on_error();
@@ -27,7 +27,10 @@ fn print_changes(elector: Elector, stop: &Receiver<()>) -> Result<(), Box<dyn st
                     Err(_) => break,
                 },
                 // The stop waits for this thread to handle the demotion, and then disconnects the channels.
-                recv(stop) -> _ => drop(scope.spawn(|| elector.stop())),
+                recv(stop) -> _ => {
+                    stop = never();
+                    scope.spawn(|| elector.stop());
+                }
             }
         }
     });
@@ -47,5 +50,5 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
         .wait(Duration::from_secs(6))
         .jitter(Duration::from_millis(5))
         .start()?;
-    print_changes(elector, &signals)
+    print_changes(elector, signals)
 }

@@ -242,7 +242,9 @@ impl Election {
         let Some(max_silence) = self.timing.max_silence else { return now };
         // `alive_at()` is `None` if no sign of life is expected, and in the future while the job sleeps or has yet to
         // start. Both count as alive now, so that the machine checks again later.
-        let last_sign = self.shared.alive_at();
+        // Within the grace period, silence matters only if it has ended the term.
+        let may_overrun = self.term.clean_up().is_some_and(|clean_up| clean_up.reason != Reason::Silent);
+        let last_sign = self.shared.alive_at(may_overrun);
         let alive_at = last_sign.unwrap_or(now).min(now);
 
         // Unlike other leader work, chores alone give the heartbeat nothing to watch.

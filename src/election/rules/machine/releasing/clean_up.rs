@@ -21,6 +21,9 @@ use crate::election::rules::machine::requests::RequestInFlight;
 use crate::election::rules::machine::{Effect, Input, Phase, Requests, Step, leading};
 use crate::redis::CallError;
 
+/// How long a stop waits at least for a job that has already overrun.
+const LAST_MOMENT: Duration = Duration::from_millis(100);
+
 /// A release that the user's code holds back.
 #[derive(Debug)]
 pub(super) struct CleanUpWait {
@@ -183,10 +186,27 @@ impl Releasing {
     ///
     /// This runs on every input, but moves `overrun_at` only when a postponement ends early, or a stop follows an overrun.
     fn cap_grace_period(&mut self, step: &Step<'_>) {
+        let keeps_lease = self.renews_for_job();
         let Some(wait) = &mut self.clean_up else { return };
+        let is_stopping = step.candidacy.is_stopping();
+        let grace_end = step.now + step.timing.grace_period;
         let is_still_postponed = step.job.starting_until.is_some() && self.lease == OwnLease::MayBeHeld;
-        if step.candidacy.is_stopping() || !(is_still_postponed || wait.has_overrun) {
-            wait.overrun_at = wait.overrun_at.min(step.now + step.timing.grace_period);
+
+        match (wait.has_overrun, is_stopping) {
+            // A stop gives the job a grace period of its own.
+            (true, true) if keeps_lease => {
+                wait.has_overrun = false;
+                wait.overrun_at = grace_end;
+            }
+            // The process should exit before the lease expires. A job that is just returning still gets a moment.
+            (true, true) => {
+                let half_of_rest = wait.deadline.saturating_duration_since(step.now) / 2;
+                let limit = half_of_rest.min(step.timing.grace_period).max(LAST_MOMENT);
+                wait.overrun_at = wait.overrun_at.min(step.now + limit);
+            }
+            (true, false) => {}
+            (false, false) if is_still_postponed => {}
+            (false, _) => wait.overrun_at = wait.overrun_at.min(grace_end),
         }
     }
 

@@ -77,6 +77,13 @@ fn a_stop_gives_up_on_it_after_one_more_grace_period() {
 }
 
 #[test]
+fn a_stop_gives_up_before_the_expiry_on_a_job_that_no_longer_keeps_the_lease() {
+    let mut scene = stepped_down(TIMING);
+    scene.at(750, Input::Stop, &[]);
+    scene.wakes(900, &["overrun 7 since 100", "unreleased 7 until 1100: overrun", "stopped"]);
+}
+
+#[test]
 fn a_lost_lease_is_restored_for_it() {
     let mut scene = stepped_down(DEFAULT_GRACE);
     scene.wakes(600, &["renew 7 by 766"]).answer(610, Ok(Answer::Vacant), &["restore 7 by 776"]);
