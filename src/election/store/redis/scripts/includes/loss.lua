@@ -9,10 +9,10 @@
 --#include "new_server.lua"
 --#include "server_info.lua"
 
--- Records when the caller's new lease ends, and on which server.
+-- Records when the caller's new lease ends, and on which server. `note_loss` has already updated a recorded server.
 local function record_lease(term_key, caller, now)
   redis.call('HSET', term_key, 'until', digits(now + caller.ttl))
-  record_server(term_key)
+  if not redis.call('HMGET', term_key, 'server')[1] then record_server(term_key) end
 end
 
 -- Whether the server may have deleted a key without an expiry on its own, or with all the others. It does not

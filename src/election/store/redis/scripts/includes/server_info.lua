@@ -11,4 +11,8 @@ local function read_info(section)
 end
 
 -- Returns a field's value in the text of a section, or nil.
-local function info_field(text, field) return text:match('\n' .. field .. ':(%S+)') end
+local function info_field(text, field)
+  -- A plain search is much faster than a pattern that is tried at every position.
+  local _, colon = text:find('\n' .. field .. ':', 1, true)
+  return colon and text:match('^%S+', colon + 1)
+end
