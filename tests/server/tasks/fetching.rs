@@ -1,7 +1,9 @@
 //! Fetching ahead harms neither the server nor other tasks.
 
-use harness::BULK_CAP;
+use std::sync::atomic::{AtomicU32, Ordering};
+
 use harness::warnings::warnings;
+use harness::{BULK_CAP, command_proxy};
 use serde::de::IgnoredAny;
 
 use super::hostile::{add_large, limit_replies};
@@ -90,9 +92,18 @@ fn a_purge_of_a_paused_queue_covers_tasks_that_are_handed_back_meanwhile_and_rep
     fixture.fill(5);
     client.inspector().pause(STREAM)?;
     let returned = format!("{}:returned", fixture.group);
-    let hand_back =
-        |_| _ = fixture.server.command(&["XCLAIM", STREAM, &fixture.group, &returned, "0", &prefetched]);
-    assert_eq!(client.inspector().purge(STREAM, TaskState::QUEUED, hand_back)?, 6);
+    let (admin, group, checks) =
+        (Mutex::new(fixture.server.admin()), fixture.group.clone(), AtomicU32::new(0));
+    // The task comes back just before the purge counts the held ones for the second time.
+    let proxy = command_proxy::with_script_texts(&fixture.server, move |words| {
+        let is_check = words.iter().any(|word| String::from_utf8_lossy(word).contains("oldest_pending"));
+        if is_check && checks.fetch_add(1, Ordering::Relaxed) == 1 {
+            admin.lock().expect("no panic").command(&["XCLAIM", STREAM, &group, &returned, "0", &prefetched]);
+        }
+    });
+    let operator =
+        Client::builder(proxy.url(), &*fixture.group).queue(fixture.queue()).call_limit(CAP).connect()?;
+    assert_eq!(operator.inspector().purge(STREAM, TaskState::QUEUED, drop)?, 6);
     assert!(warnings.lock().expect("no panic").iter().any(|line| line.contains("has left 37 tasks")));
     Ok(())
 }

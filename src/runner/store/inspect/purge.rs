@@ -75,17 +75,15 @@ impl InspectedQueue<'_> {
         // Once it is forwarded, a follow-up waits in the stream or is held back by a limit.
         let purges_follow_ups = purges_waiting || states.contains(&TaskState::Limited);
         let missed_outboxes = if purges_follow_ups { self.drain_outboxes()? } else { Vec::new() };
-        // Only a purge of the waiting tasks cares about a pause: see the second pass below.
-        let is_paused = purges_waiting && self.session.consumer_group().is_paused().unwrap_or(false);
-
-        let mut purge = Purge { is_shared, deleted: 0, can_release: true, progress };
-        for state in ORDER.into_iter().filter(|state| states.contains(state)) {
-            self.delete_all(state, &mut purge)?;
-        }
         // The instances hand back what they have prefetched from a paused queue, and then it waits again.
+        let is_paused = purges_waiting && self.session.consumer_group().is_paused().unwrap_or(false);
         if is_paused {
             self.wait_for_prefetched()?;
-            self.delete_all(TaskState::Waiting, &mut purge)?;
+        }
+
+        let mut purge = Purge { is_shared, deleted: 0, can_release: true, progress };
+        for state in in_order(states) {
+            self.delete_all(state, &mut purge)?;
         }
 
         if states.contains(&TaskState::Dead) {
@@ -249,6 +247,16 @@ impl InspectedQueue<'_> {
         }
         Ok(PurgeStep { cursor: bytes(next_cursor), deleted: deleted.len() as u64 })
     }
+}
+
+/// Sorts the states of a purge.
+fn in_order(states: &[TaskState]) -> Vec<TaskState> {
+    let mut ordered = Vec::from_iter(ORDER.into_iter().filter(|state| states.contains(state)));
+    // Deleting a task can admit a held-back one, which then waits. Unless those are purged too, it must be spared.
+    if !states.contains(&TaskState::Limited) {
+        ordered.sort_by_key(|state| *state != TaskState::Waiting);
+    }
+    ordered
 }
 
 /// A purge that is under way.

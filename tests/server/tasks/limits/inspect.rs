@@ -1,6 +1,7 @@
 //! Held-back tasks in stats, lists and purges.
 
-use taskrunner::runner::{ErrorKind, TaskQuery, TaskState};
+use harness::{CAP, wait_until};
+use taskrunner::runner::{ErrorKind, Retry, TaskQuery, TaskState};
 
 use super::{HOUR, LimitFixture, per_key};
 use crate::tasks::STREAM;
@@ -45,4 +46,29 @@ fn a_purge_deletes_held_back_tasks_with_their_permits_and_unique_locks() {
     assert_eq!(fleet.client.inspector().purge(STREAM, TaskState::QUEUED, |_| {}).expect("purged"), 2500);
     fleet.leaves_nothing();
     fleet.send(&task, &payloads);
+}
+
+#[test]
+fn a_purge_of_the_waiting_tasks_of_a_paused_queue_spares_those_that_it_admits() {
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
+    fleet.send(&task, "a1 a2 a3 b1 b2 b3");
+    let inspector = fleet.client.inspector();
+    inspector.pause(STREAM).expect("paused");
+
+    assert_eq!(inspector.purge(STREAM, &[TaskState::Waiting], drop).expect("purged"), 2);
+    let stats = fleet.client.stats().expect("stats");
+    assert_eq!((stats.waiting, stats.limited), (2, 2));
+}
+
+#[test]
+fn a_purge_of_waiting_and_failing_tasks_spares_the_one_behind_a_failing_task() {
+    let (fleet, task) = (LimitFixture::new(), per_key(1));
+    let runner = fleet.start(&task);
+    fleet.send(&task, "a1 a2 a3");
+    fleet.next().fail(Retry::after(HOUR, "down"));
+    wait_until(|| fleet.fixture.retry_count() == 1);
+    runner.stop(CAP).expect("it stops");
+
+    let states = [TaskState::Failing, TaskState::Waiting];
+    assert_eq!(fleet.client.inspector().purge(STREAM, &states, drop).expect("purged"), 1);
 }
