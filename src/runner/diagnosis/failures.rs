@@ -17,6 +17,8 @@ use crate::runner::text::{BEFORE_ERROR, BEFORE_KEY, NOT_REGISTERED, cause, task_
 const SURVIVED: Duration = Duration::from_secs(60);
 /// Among very many keys, an instance can miss the success between two failures.
 const MIN_KEY_FAILURES: u64 = 5;
+/// More dead letters than this take at least 50 MB.
+const MANY_DEAD_LETTERS: u64 = 100_000;
 
 pub(super) fn problems(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
     let streaks = queue.details.streaks.iter();
@@ -24,7 +26,8 @@ pub(super) fn problems(queue: &QueueView<'_>) -> impl Iterator<Item = Problem> {
         streaks.map(|(name, it)| failing_task(queue, name, it).or_else(|| failing_key(queue, name, it)));
     let refused = queue.details.dead_letters.iter().map(|dead| refused_task(queue, dead));
     let expiring = queue.details.history.iter().flat_map(|it| &it.tasks).map(|it| expiring(queue, it));
-    failing.chain(refused).chain(expiring).chain([crashing(queue)]).flatten().chain(dead_letters(queue))
+    let problems = failing.chain(refused).chain(expiring).chain([crashing(queue)]).flatten();
+    problems.chain(dead_letters(queue)).chain(many_dead_letters(queue))
 }
 
 fn failing_task(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
@@ -178,6 +181,17 @@ fn suspects(queue: &QueueView<'_>) -> Problem {
         .since(since)
         .cause(cause)
         .advice(advice)
+}
+
+/// By default, only their age limits them.
+fn many_dead_letters(queue: &QueueView<'_>) -> Option<Problem> {
+    let count = queue.stats.dead_letters;
+    (count > MANY_DEAD_LETTERS && !queue.details.has_own_retention).then(|| {
+        Problem::warning(ProblemKind::DeadLetters, format!("{} keeps too many dead letters", queue.subject))
+            .cause(format!("{} failed for good, and use Redis's memory.", tasks(count)))
+            .advice("Requeue or delete them, or set dead_letter_retention on the runner's builder. See them:")
+            .command(queue.command(QueueAction::ListDeadLetters))
+    })
 }
 
 /// One for each task name.

@@ -1,7 +1,6 @@
 //! Deletes the dead letters that exceed the retention limits, and reports them.
 //!
-//! By default the retention *spares* the letters of format 1: they are neither deleted nor counted towards
-//! the limit. The cursor remembers where they end, and how many there are.
+//! By default the retention *spares* the letters of format 1. The cursor remembers where they end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,8 +13,6 @@ use crate::runner::model::Retention;
 use crate::runner::store::{ChoreError, PruneCursor};
 
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
-/// How often spared letters are counted again. Until then, each one that somebody deletes raises the limit by one.
-const RECOUNT_EVERY: Duration = Duration::from_secs(60 * 60);
 /// How many tasks a report names.
 const NAMED_TASKS: usize = 20;
 /// Stands for the tasks that a report does not name, and for letters whose task is unknown.
@@ -25,19 +22,13 @@ const OTHER_TASKS: &str = "";
 pub(super) struct Pruner {
     retention: Retention,
     cursor: PruneCursor,
-    recount_at: Instant,
     /// The letters deleted since the last report, by task name or under [`OTHER_TASKS`].
     deleted: BTreeMap<String, u64>,
 }
 
 impl Pruner {
     pub(super) fn new(retention: Retention) -> Self {
-        Self {
-            retention,
-            cursor: PruneCursor::default(),
-            recount_at: Instant::now() + RECOUNT_EVERY,
-            deleted: BTreeMap::new(),
-        }
+        Self { retention, cursor: PruneCursor::default(), deleted: BTreeMap::new() }
     }
 
     pub(super) fn set_retention(&mut self, retention: Retention) {
@@ -64,10 +55,6 @@ impl Pruner {
         }
 
         self.report(term);
-        if self.cursor.spared > 0 && Instant::now() >= self.recount_at {
-            // A new cursor counts the spared letters again.
-            *self = Self::new(self.retention);
-        }
         Ok(Instant::now() + PRUNE_EVERY)
     }
 

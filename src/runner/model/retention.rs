@@ -23,7 +23,8 @@ use crate::runner::error::Error;
 pub struct Retention {
     pub(crate) max_age: Option<Duration>,
     pub(crate) max_count: Option<u64>,
-    /// Format 1 promised to keep its dead letters, so only limits that the user sets apply to them.
+    /// Format 1 promised to keep its dead letters, so only limits that the user sets apply to them. Only the default has this,
+    /// and it has no `max_count`.
     pub(crate) spares_format_1: bool,
 }
 
@@ -46,7 +47,7 @@ impl Retention {
     }
 
     pub(crate) const DEFAULT: Self =
-        Self { max_age: Some(DAY.saturating_mul(30)), max_count: Some(100_000), spares_format_1: true };
+        Self { max_age: Some(DAY.saturating_mul(30)), max_count: None, spares_format_1: true };
 
     pub(crate) fn keeps_nothing(self) -> bool {
         self.max_age == Some(Duration::ZERO) || self.max_count == Some(0)

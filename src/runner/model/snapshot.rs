@@ -78,6 +78,8 @@ pub(crate) struct QueueDetails {
     pub(crate) culprit: Option<usize>,
     /// One for each task name, the latest first.
     pub(crate) dead_letters: Vec<NewDeadLetters>,
+    /// Whether the user has set a retention for the dead letters.
+    pub(crate) has_own_retention: bool,
 }
 
 /// The counts of a queue's stored schedules, with a few examples.

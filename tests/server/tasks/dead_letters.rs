@@ -338,3 +338,21 @@ fn of_many_tasks_that_are_given_up_at_once_each_becomes_a_dead_letter_at_once() 
     assert_eq!(fixture.server.command(&["XLEN", DEAD]).int(), i64::from(tasks));
     runner.stop(CAP).expect("it stops");
 }
+
+#[test]
+#[ignore = "slow"]
+fn by_default_only_their_age_limits_the_dead_letters() {
+    const LETTERS: u64 = 100_100;
+    let fixture = QueueFixture::new("many");
+    let fill = "for _ = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'payload', '{}', 'error', 'bad') end";
+    fixture.server.command(&["EVAL", fill, "1", DEAD, &LETTERS.to_string()]);
+
+    let (note, noted) = noting::<()>();
+    let runner = fixture.builder().task("note", note).start().expect("it starts");
+    // The leader moves the second task after its first round of chores.
+    for _ in 0..2 {
+        runner.client().dispatch_after("note", &(), Duration::ZERO).expect("it is dispatched");
+        noted.recv_timeout(CAP).expect("it runs");
+    }
+    assert_eq!(runner.stats().expect("a reply").dead_letters, LETTERS);
+}

@@ -31,7 +31,7 @@ pub(crate) enum DeadCommand {
 
 const DEAD_NOTES: &str = "\
 If this command is interrupted, run it again to finish. By default, the leader
-keeps up to 100,000 dead letters for 30 days.
+keeps dead letters for 30 days.
 
 Exit status:
   0  success, even if no dead letter matched

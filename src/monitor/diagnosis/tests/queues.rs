@@ -441,6 +441,19 @@ fn a_requeue_reaches_from_the_start_of_an_outage_to_just_after_the_letter_before
 }
 
 #[test]
+fn very_many_dead_letters_are_a_problem_unless_the_user_has_set_a_retention() {
+    let with = |count, has_own_retention| {
+        let mut queue = idle();
+        queue.stats.dead_letters = count;
+        queue.details.has_own_retention = has_own_retention;
+        judge(queue).concat()
+    };
+    assert_eq!(with(100_001, false), "warning dead_letters: queue dead list");
+    assert_eq!(with(100_000, false), "");
+    assert_eq!(with(100_001, true), "");
+}
+
+#[test]
 fn tasks_that_die_without_a_run_are_failing_unless_others_of_their_name_run() {
     for error in [NOT_REGISTERED, UNREADABLE_PAYLOAD] {
         let is_failing = |last_run: Option<u64>, are_several| {

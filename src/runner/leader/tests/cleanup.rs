@@ -68,15 +68,17 @@ fn of_too_many_dead_letters_the_oldest_are_deleted_in_parts_and_reported_togethe
 
 #[test]
 #[ignore = "needs a server"]
-fn dead_letters_of_format_1_are_spared_wherever_they_are_and_do_not_count_towards_the_limit() {
+fn dead_letters_of_format_1_are_spared_wherever_they_are() {
     const DEAD: &str = "tests:queue:dead";
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
     let add = |count: &str, fields: &[&str]| {
-        let script = "for _ = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', unpack(ARGV, 2)) end";
+        let script = "for _ = 1, ARGV[1] do
+            redis.call('XADD', KEYS[1], '1-' .. redis.call('INCR', 'number'), unpack(ARGV, 2))
+        end";
         server.command(&[&["EVAL", script, "1", DEAD, count], fields].concat());
     };
-    let mut pruner = Pruner::new(Retention::DEFAULT.max_count(10));
+    let mut pruner = Pruner::new(Retention::DEFAULT);
     for round in 1..=2 {
         add("600", &["payload", "old", "id", "1-0", "attempts", "4", "error", "e"]);
         add("5", &["delayed", "new", "format", "2", "error", "e"]);
@@ -86,6 +88,6 @@ fn dead_letters_of_format_1_are_spared_wherever_they_are_and_do_not_count_toward
         assert!((0..20).any(|_| run() > Instant::now()), "it finishes");
         let left = server.command(&["XRANGE", DEAD, "-", "+"]);
         let count = |text| left.list().iter().filter(|it| it.list()[1].list()[1].text() == text).count();
-        assert_eq!((count("old"), count("new")), (1200 * round, 10));
+        assert_eq!((count("old"), count("new")), (1200 * round, 0));
     }
 }

@@ -1,11 +1,11 @@
 -- Deletes one batch of the dead letters that are too old or too many, the oldest first.
--- The caller can *spare* the letters of format 1, an older storage format whose releases promised to keep them. Spared letters
--- are neither deleted nor counted towards the limit.
+-- The caller can *spare* the letters of format 1, an older storage format whose releases promised to keep them. It then sets
+-- no limit on their number.
 -- KEYS: those of `fence`; then dead letters, their index.
 -- ARGV: those of `fence`; then for how many ms they are kept; how many are kept; whether to spare those of format 1 (1 or
--- 0); the id up to which all are spared; the id up to which spared ones are counted; their number.
--- Returns whether there may be more to do, the deleted letters' task names (empty if unreadable), and the new values of
--- the last three arguments.
+-- 0); the id up to which all are spared.
+-- Returns whether there may be more to do, the deleted letters' task names (empty if unreadable), and the new value of
+-- the last argument.
 --#include "../../../lua/time.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/index_member.lua"
@@ -16,7 +16,7 @@
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local dead, index = KEYS[3], KEYS[4]
 local kept_for, most_kept, spares = tonumber(ARGV[4]), tonumber(ARGV[5]), ARGV[6] == '1'
-local skip_to, counted_to, spared = ARGV[7], ARGV[8], tonumber(ARGV[9])
+local skip_to = ARGV[7]
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
@@ -55,15 +55,6 @@ local function scan(after, upper_bound, visit)
 end
 
 local excess = redis.call('XLEN', dead) - most_kept
--- The spared letters do not count as excess, so all of them have to be counted before anything is deleted.
-if spares and excess > spared then
-  local has_more = scan(counted_to, function() return '+' end, function(id, fields)
-    counted_to = id
-    if is_spared(fields) then spared = spared + 1 end
-  end)
-  if has_more then return {1, {}, skip_to, counted_to, spared} end
-end
-
 local this_second = math.floor(server_millis() / 1000) * 1000
 local too_old = digits(math.max(this_second - kept_for, 0))
 local letters = dead_letters(dead)
@@ -74,7 +65,7 @@ local indexed = {}
 
 -- The id up to which letters are deleted: any while there are too many, and then only the old ones.
 local function deletion_bound()
-  local has_too_many = #ids < excess - spared
+  local has_too_many = #ids < excess
   if has_too_many then return '+' end
   return too_old
 end
@@ -99,4 +90,4 @@ if #ids > 0 then
   redis.call('XDEL', dead, unpack(ids))
   redis.pcall('ZREM', index, unpack(indexed))
 end
-return {has_more and 1 or 0, names, skip_to, counted_to, spared}
+return {has_more and 1 or 0, names, skip_to}

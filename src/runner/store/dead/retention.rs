@@ -1,8 +1,7 @@
 //! Deleting the dead letters that exceed the retention limits.
 //!
-//! The retention can *spare* the letters of format 1, an older storage format whose releases promised to keep them. Those
-//! are neither deleted nor counted towards the limit. Only the leader prunes: its *fence* refuses the call once its term
-//! has ended.
+//! The retention can *spare* the letters of format 1, an older storage format whose releases promised to keep them. Only
+//! the leader prunes: its *fence* refuses the call once its term has ended.
 
 use redis::Value;
 
@@ -18,9 +17,6 @@ const DROP_DEAD_LETTERS: Script = script!("dead/prune");
 pub(crate) struct PruneCursor {
     /// All letters up to this id are spared, so the next call starts behind it.
     skip_to: String,
-    /// `spared` is the number of spared letters up to this id.
-    counted_to: String,
-    pub(crate) spared: u64,
 }
 
 /// The dead letters that one call has deleted.
@@ -32,7 +28,7 @@ pub(crate) struct PrunedLetters {
 
 impl Default for PruneCursor {
     fn default() -> Self {
-        Self { skip_to: "0-0".to_owned(), counted_to: "0-0".to_owned(), spared: 0 }
+        Self { skip_to: "0-0".to_owned() }
     }
 }
 
@@ -48,12 +44,12 @@ impl DeadLetterStore<'_> {
         let key = &keys.dead_letters;
         let mut eval = fence.eval(DROP_DEAD_LETTERS, &[key, &keys.dead_index()]);
         eval.arg(retention.max_age.map_or(u64::MAX, millis)).arg(retention.max_count.unwrap_or(u64::MAX));
-        eval.arg(retention.spares_format_1).arg(&cursor.skip_to).arg(&cursor.counted_to).arg(cursor.spared);
+        eval.arg(retention.spares_format_1).arg(&cursor.skip_to);
 
         let action = || format!("delete old dead letters in {key:?}");
-        let (has_more, tasks, skip_to, counted_to, spared): (_, Vec<Value>, _, _, _) =
+        let (has_more, tasks, skip_to): (_, Vec<Value>, _) =
             fence.query(&mut self.session, key, &eval, action)?;
-        *cursor = PruneCursor { skip_to, counted_to, spared };
+        *cursor = PruneCursor { skip_to };
 
         let tasks = tasks.iter().map(|task| text(task).unwrap_or_default().to_owned());
         Ok(PrunedLetters { tasks: tasks.collect(), has_more })

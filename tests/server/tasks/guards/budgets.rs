@@ -153,7 +153,7 @@ fn a_script_reads_only_its_budget_of_dead_letters() {
         call('ZADD', 'index', 0, id .. ' ' .. id)",
     );
     let keys = format!("{FENCE} dead index");
-    let prune = || redis.call("dead/prune.lua", &keys, &format!("{ANYONE}, 0, 0, 0, '0-0', '0-0', 0"));
+    let prune = || redis.call("dead/prune.lua", &keys, &format!("{ANYONE}, 0, 0, 0, '0-0'"));
 
     // With a known name, it sends only the last letter, without its payload. Of the others it sends both ends of the error.
     let read = redis.call("dead/read.lua", "dead", "'XRANGE', '-', '+', 100, 1500, 1, 'g', 'job'");
