@@ -366,3 +366,22 @@ fn middleware_sees_every_failure_and_on_dead_letter_only_the_last() {
         ["down true", "down true", "down true", "dead after 3", "a bug false"]
     );
 }
+
+#[test]
+fn a_schedule_without_a_name_never_replaces_another_payload() {
+    let client = TestClient::new();
+    let payload = |json: &str| serde_json::value::RawValue::from_string(json.to_owned()).expect("JSON");
+    let set = |json, schedule| client.set_schedule("report", &payload(json), schedule);
+    let stored = || client.schedule("report").expect("a reply").expect("it is stored");
+    set(r#"{"a":1,"b":2}"#, Schedule::every(HOUR)).expect("it is the first");
+
+    let error = set(r#"{"a":2}"#, Schedule::every(HOUR)).expect_err("it needs a name");
+    assert_eq!(error.kind(), ErrorKind::Permanent);
+    assert!(error.to_string().contains("Schedule::name"), "{error}");
+    assert_eq!(stored().payload, r#"{"a":1,"b":2}"#);
+
+    set(r#"{"b":2,"a":1}"#, Schedule::every(2 * HOUR)).expect("only its timing differs");
+    assert_eq!(stored().timing, "every 2h");
+    set(r#"{"a":2}"#, Schedule::every(HOUR).name("report")).expect("it is named");
+    assert_eq!(stored().payload, r#"{"a":2}"#);
+}

@@ -1,8 +1,11 @@
 //! Writing a payload as JSON. It is refused as soon as it is too large, or nested too deeply for a worker to read.
 
+mod finite;
+
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Serializer;
 use serde_json::ser::Formatter;
 use serde_json::value::RawValue;
@@ -56,6 +59,26 @@ pub(super) fn check_size(task: &str, message: String) -> Result<String, Error> {
     match message.len() {
         0..=MAX_MESSAGE_BYTES => Ok(message),
         _ => Err(unwritable(task, serde_json::Error::io(too_large()))),
+    }
+}
+
+/// Compares JSON regardless of the order of keys. A `Value` would round integers beyond 64 bits or, with
+/// serde_json's feature `arbitrary_precision`, tell `1.5` from `1.50`.
+pub(super) fn is_same_json(one: &RawValue, other: &RawValue) -> bool {
+    fn both<'a, T: Deserialize<'a>>(one: &'a RawValue, other: &'a RawValue) -> Option<(T, T)> {
+        serde_json::from_str(one.get()).ok().zip(serde_json::from_str(other.get()).ok())
+    }
+    let is_integer = |json: &RawValue| json.get().bytes().all(|byte| byte == b'-' || byte.is_ascii_digit());
+    if let Some((one, other)) = both::<BTreeMap<String, &RawValue>>(one, other) {
+        one.keys().eq(other.keys()) && one.iter().all(|(key, value)| is_same_json(value, other[key]))
+    } else if let Some((one, other)) = both::<Vec<&RawValue>>(one, other) {
+        one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_same_json(one, other))
+    } else if let Some((one, other)) = both::<String>(one, other) {
+        one == other
+    } else {
+        let are_floats = !is_integer(one) && !is_integer(other);
+        one.get() == other.get()
+            || (are_floats && both::<f64>(one, other).is_some_and(|(one, other)| one == other))
     }
 }
 

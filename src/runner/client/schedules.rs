@@ -4,9 +4,10 @@ use std::iter;
 use std::time::{Duration, SystemTime};
 
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use super::handle::Client;
-use super::payload::to_json;
+use super::payload::{is_same_json, to_json};
 use super::prepare::{MessageOptions, Preparer};
 use crate::base::log;
 use crate::runner::error::{Error, ErrorKind};
@@ -23,7 +24,7 @@ impl Client {
     /// it. Only Redis holds it, so consider [syncing it from your database](crate::guide::periodic#syncing-them-from-your-database).
     ///
     /// It replaces the group's stored schedule of that name. Setting the same one again changes nothing, so repeat the call
-    /// after an error.
+    /// after an error. A schedule without a [name](Schedule::name) gets its task's, and fails if the stored one has another payload.
     ///
     /// If this client has declared a task of the same name, that task's options apply, and the log warns once if you
     /// pass another queue or uniqueness. The task's queue and uniqueness are
@@ -36,7 +37,7 @@ impl Client {
     /// # Errors
     ///
     /// [`Permanent`](ErrorKind::Permanent) if the schedule is invalid, its name has more than 512 bytes, its message has more than
-    /// 64 KiB, or a runner declares its name. Otherwise those of [`dispatch`](Self::dispatch). Once a move has taken the schedule
+    /// 64 KiB, a runner declares its name, or it needs a name of its own. Otherwise those of [`dispatch`](Self::dispatch). Once a move has taken the schedule
     /// out of its old queue, a transient failure has the kind [`Unknown`](ErrorKind::Unknown).
     ///
     /// # Examples
@@ -45,7 +46,7 @@ impl Client {
     /// use taskrunner::runner::{Schedule, Task, TestClient};
     ///
     /// let (report, client) = (Task::<String>::new("report"), TestClient::new());
-    /// // Without a name of its own, each customer's schedule would replace the last.
+    /// // Each customer's schedule needs a name of its own.
     /// let morning = Schedule::cron("0 8 * * *", "Europe/London").name("report:acme");
     /// client.set_schedule(&report, "acme", morning)?;
     /// assert!(client.schedule("report:acme")?.is_some_and(|schedule| schedule.task == "report"));
@@ -67,11 +68,26 @@ impl Client {
         // Without a usable key, every run would fail.
         task.limits().lanes(task.name(), &payload)?;
 
+        let is_named = schedule.name.is_some();
         let schedule = DeclaredSchedule::new(&schedule, &task, &payload, SystemTime::now())?;
-        match task.queue() {
-            Some(queue) => self.for_queue(queue)?.store_schedule(&schedule),
-            None => self.store_schedule(&schedule),
+        let client = task.queue().map_or_else(|| Ok(self.clone()), |queue| self.for_queue(queue))?;
+        if !is_named {
+            client.check_same_payload(&schedule.name, &payload)?;
         }
+        client.store_schedule(&schedule)
+    }
+
+    /// Fails if a stored schedule with this name has another payload.
+    fn check_same_payload(&self, name: &str, payload: &RawValue) -> Result<(), Error> {
+        let old = self.schedule(name)?.filter(|old| old.stored);
+        let old_payload = old.and_then(|old| RawValue::from_string(old.payload).ok());
+        if old_payload.is_none_or(|old| is_same_json(&old, payload)) {
+            return Ok(());
+        }
+        Err(Error::options(format!(
+            "the schedule was not set, because {name:?} is stored with another payload; give each schedule its own \
+             Schedule::name, or name this one {name:?} to replace that"
+        )))
     }
 
     /// Removes a [stored schedule](Self::set_schedule), in whichever queue it is. Returns whether there was one.

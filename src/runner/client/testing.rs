@@ -9,15 +9,14 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::bounded;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
 use super::context::{Context, RunWorkflow};
 use super::handle::Client;
 use super::hooks::DispatchHooks;
 use super::middleware::{Hooks, Next, TaskResult};
-use super::payload::to_json;
+use super::payload::{is_same_json, to_json};
 use super::test_queue::{DispatchedTask, TestQueue};
 use super::test_registration::Registration;
 use super::workflow::{TaskWithResult, storing_result};
@@ -423,24 +422,4 @@ fn with_timeout<T>(context: &Context, run: impl FnOnce() -> T) -> T {
         });
         run()
     })
-}
-
-/// Compares JSON regardless of the order of keys. A `Value` would round integers beyond 64 bits or, with
-/// serde_json's feature `arbitrary_precision`, tell `1.5` from `1.50`.
-fn is_same_json(one: &RawValue, other: &RawValue) -> bool {
-    fn both<'a, T: Deserialize<'a>>(one: &'a RawValue, other: &'a RawValue) -> Option<(T, T)> {
-        serde_json::from_str(one.get()).ok().zip(serde_json::from_str(other.get()).ok())
-    }
-    let is_integer = |json: &RawValue| json.get().bytes().all(|byte| byte == b'-' || byte.is_ascii_digit());
-    if let Some((one, other)) = both::<BTreeMap<String, &RawValue>>(one, other) {
-        one.keys().eq(other.keys()) && one.iter().all(|(key, value)| is_same_json(value, other[key]))
-    } else if let Some((one, other)) = both::<Vec<&RawValue>>(one, other) {
-        one.len() == other.len() && one.iter().zip(other).all(|(one, other)| is_same_json(one, other))
-    } else if let Some((one, other)) = both::<String>(one, other) {
-        one == other
-    } else {
-        let are_floats = !is_integer(one) && !is_integer(other);
-        one.get() == other.get()
-            || (are_floats && both::<f64>(one, other).is_some_and(|(one, other)| one == other))
-    }
 }
