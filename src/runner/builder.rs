@@ -153,7 +153,8 @@ impl Builder {
     /// for example with `-> TaskResult`.
     ///
     /// The handler is called on a worker thread and may take any time: heartbeats keep other instances from the task.
-    /// The task has succeeded if it returns `Ok`. After an error or a panic it is tried again, see [`Task::retries`].
+    /// The task has succeeded if it returns `Ok`, unless it was [told to end](Context#ending-early). After an error or a panic it
+    /// is tried again, see [`Task::retries`].
     ///
     /// A task that has succeeded can run again if its process dies before that is acknowledged.
     ///

@@ -264,6 +264,9 @@ impl Context {
 ///
 /// Most tasks need only [`sleep`](Self::sleep). To wait in a `select!`, use [`cancelled`](Self::cancelled). Around a call
 /// that blocks, use [`interruptible`](Self::interruptible).
+///
+/// Once one of these has told a handler that it should end, its `Ok` counts as an error, because its work may be unfinished. So
+/// it runs again, unless it was cancelled. To stop early and succeed, return before the [`deadline`](Self::deadline).
 impl Context {
     /// Waits between two steps of the task. Fails at once if the task [should end](Self::is_cancelled).
     ///
@@ -282,22 +285,20 @@ impl Context {
         let end = Instant::now() + duration;
         let end_or_deadline = self.run().deadline().map_or(end, |deadline| deadline.min(end));
         loop {
-            self.check()?;
+            self.check_for_handler()?;
             let now = Instant::now();
             if end <= now {
                 return Ok(());
             }
-            self.cancelled().recv_timeout(end_or_deadline.saturating_duration_since(now)).ok();
+            self.end_signal().recv_timeout(end_or_deadline.saturating_duration_since(now)).ok();
         }
     }
 
     /// Whether the task should end soon, because
     ///
     /// - somebody has [cancelled](crate::runner::Client::cancel) it: then it is never tried again, whatever it returns;
-    /// - its [timeout](crate::runner::Task::timeout) has ended: if it returns an error, it is tried again, up to its
-    ///   retries;
-    /// - the task runner is being stopped: if it returns an error, another instance runs it at once, and no attempt
-    ///   is used;
+    /// - its [timeout](crate::runner::Task::timeout) has ended: it is tried again, up to its retries;
+    /// - the task runner is being stopped: another instance runs it at once, and no attempt is used;
     /// - another instance has taken the task over. A process that wakes from a freeze may not know that yet.
     ///
     /// # Examples
@@ -305,10 +306,12 @@ impl Context {
     /// See [`for_test`](Self::for_test).
     #[must_use]
     pub fn is_cancelled(&self) -> bool {
-        self.check().is_err()
+        self.check_for_handler().is_err()
     }
 
     /// A channel for `select!` that disconnects when the task [should end](Self::is_cancelled). Nothing is ever sent on it.
+    ///
+    /// A handler that has called this counts as told once the channel disconnects.
     ///
     /// # Examples
     ///
@@ -327,12 +330,8 @@ impl Context {
     /// ```
     #[must_use]
     pub fn cancelled(&self) -> &Receiver<()> {
-        let end = self.run().end();
-        // Whoever ends tasks may have looked before the channel existed.
-        if self.is_cancelled() {
-            end.set();
-        }
-        end.receiver()
+        self.run().set_may_know_end();
+        self.end_signal()
     }
 
     /// When the task's [timeout](crate::runner::Task::timeout) ends, if it has one. Use it to limit a call that takes a
@@ -362,7 +361,8 @@ impl Context {
     /// [should end](Self::is_cancelled).
     ///
     /// The rules are those of [`Leadership::interruptible`](crate::election::Leadership::interruptible): another thread
-    /// repeats `interrupt` every 100 ms until `call` returns, and a success is always returned.
+    /// repeats `interrupt` every 100 ms until `call` returns, and a success is always returned. It may be partial, so
+    /// the task still runs again.
     ///
     /// **An interrupt can take effect after this method has returned.** So wake only what belongs to this
     /// run: clean up on another connection, and do not return an interrupted one to a pool.
@@ -401,6 +401,24 @@ impl Context {
         locked(&self.workflow)
     }
 
+    /// Fails if the handler, which has just returned `Ok`, may have done so early because it was asked to end.
+    pub(super) fn check_finished(&self) -> Result<(), Error> {
+        // A cancelled task ends whatever it returns.
+        let may_be_unfinished = self.run().take_may_know_end() && self.entry.cancelled_at().is_none();
+        let Some(end) = may_be_unfinished.then(|| self.check().err()).flatten() else { return Ok(()) };
+        let advice = match end.kind() {
+            ErrorKind::Overrun => "; to stop early and succeed, return before deadline()",
+            _ => "",
+        };
+        let what = format!("it returned Ok after it was asked to end, so its work may be unfinished{advice}");
+        Err(Error::new(end.kind(), what))
+    }
+
+    /// Like [`check`](Self::check), and records that the handler knows of its end.
+    fn check_for_handler(&self) -> Result<(), Error> {
+        self.check().inspect_err(|_| self.run().set_may_know_end())
+    }
+
     /// The error says why the task should end, if it should.
     fn check(&self) -> Result<(), Error> {
         let cancelled = |what| Err(Error::new(ErrorKind::Cancelled, what));
@@ -428,11 +446,17 @@ impl CallOwner for Context {
     type Error = Error;
 
     fn check_running(&self) -> Result<(), Error> {
-        self.check()
+        // An interrupt tells the handler too: its call may succeed with partial data.
+        self.check_for_handler()
     }
 
     fn end_signal(&self) -> &Receiver<()> {
-        self.cancelled()
+        let end = self.run().end();
+        // Whoever ends tasks may have looked before the channel existed.
+        if self.check().is_err() {
+            end.set();
+        }
+        end.receiver()
     }
 
     fn time_left(&self) -> Duration {

@@ -35,7 +35,8 @@ impl<'a> Next<'a> {
     /// # Errors
     ///
     /// The error that the task returned, which can be downcast to its original type. If the task panicked, an [`Error`]
-    /// of kind [`Panicked`](ErrorKind::Panicked).
+    /// of kind [`Panicked`](ErrorKind::Panicked). If it returned `Ok` after it was [asked to end](Context#ending-early), one of
+    /// the kind that [`Context::sleep`] returns.
     pub fn run(self) -> TaskResult {
         match self.rest.split_first() {
             Some((middleware, rest)) => middleware(self.context, Self { rest, ..self }),
@@ -77,7 +78,10 @@ impl Hooks {
             } else {
                 context.workflow().effects.mark_follow_ups()
             };
+            // What middleware has checked says nothing about the handler.
+            context.run().take_may_know_end();
             let result = task().unwrap_or_else(|panic| Err(Error::new(ErrorKind::Panicked, panic).into()));
+            let result = result.and_then(|()| Ok(context.check_finished()?));
             result.inspect_err(|_| context.workflow().effects.discard_follow_ups(kept))
         };
         Next { context, payload, rest: &self.middleware, task: &mut task }.run()

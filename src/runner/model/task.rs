@@ -218,8 +218,8 @@ impl<P> Task<P> {
     /// No thread can be ended from outside, so the task itself has to end: then
     /// [`Context::sleep`](crate::runner::Context::sleep) returns an error,
     /// [`Context::is_cancelled`](crate::runner::Context::is_cancelled) is true, and
-    /// [`Context::cancelled`](crate::runner::Context::cancelled) disconnects. A task that returns an error has failed,
-    /// and is tried again as after any other error. One that returns `Ok` nevertheless has succeeded.
+    /// [`Context::cancelled`](crate::runner::Context::cancelled) disconnects. If the task notices the timeout, it fails whatever
+    /// it returns, and is tried again as after any other error. One that returns `Ok` without having checked has succeeded.
     ///
     /// A task that runs on for more than a second is reported. It keeps its thread until it returns, and runs nowhere else
     /// meanwhile; another worker takes its place. There are at most as many of these as there are

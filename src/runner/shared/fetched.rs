@@ -84,6 +84,8 @@ pub(crate) struct TaskRun {
     has_ended: AtomicBool,
     /// It was reported that the task runs on although it should end.
     is_reported: AtomicBool,
+    /// A check has told the handler that it should end, or it has the channel that would.
+    may_know_end: AtomicBool,
 }
 
 impl TaskRun {
@@ -98,6 +100,7 @@ impl TaskRun {
             blocking_calls: OnceLock::new(),
             has_ended: AtomicBool::new(false),
             is_reported: AtomicBool::new(false),
+            may_know_end: AtomicBool::new(false),
         }
     }
 
@@ -122,6 +125,16 @@ impl TaskRun {
 
     pub(crate) fn progress(&self) -> MutexGuard<'_, ProgressTracker> {
         locked(self.progress.get_or_init(Box::default))
+    }
+
+    /// Records that the handler has learned that it should end, or can learn that unnoticed.
+    pub(crate) fn set_may_know_end(&self) {
+        self.may_know_end.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether [`set_may_know_end`](Self::set_may_know_end) was called since the last call of this method.
+    pub(crate) fn take_may_know_end(&self) -> bool {
+        self.may_know_end.swap(false, Ordering::Relaxed)
     }
 
     /// The task has returned.

@@ -167,13 +167,16 @@ fn a_cancellation_is_forgotten_even_if_the_task_ends_before_its_instance_hears_o
     let key = format!("{}:cancelled:{}", super::STREAM, fixture.group);
     let (admin, cancelled) = (Mutex::new(fixture.server.admin()), key.clone());
     let (started, starts) = crossbeam_channel::unbounded();
-    let waits = move |context: &Context, (): ()| {
-        started.send(()).ok();
-        context.sleep(HOUR).ok();
-        // As `cancel` does, without the notification.
-        admin.lock().expect("no panic").try_command(&["ZADD", &cancelled, "1", context.id()]).map(drop)
-    };
-    let runner = fixture.builder().task("t", waits).start().expect("it starts");
+    // As `cancel` does, without the notification.
+    let cancels = super::lasts_until_stop(move |context| {
+        admin.lock().expect("no panic").command(&["ZADD", &cancelled, "1", context.id()]);
+    });
+    let runner = fixture
+        .builder()
+        .middleware(cancels)
+        .task("t", move |_: &Context, ()| started.send(()))
+        .start()
+        .expect("it starts");
     runner.dispatch("t", &()).expect("it is dispatched");
     starts.recv_timeout(CAP).expect("it starts");
     runner.stop(CAP).expect("it stops");

@@ -32,13 +32,10 @@ fn a_stop_waits_for_what_runs_leaves_the_rest_and_leaves_no_trace() {
     let (begun, of_begun) = unbounded();
     let gate = Gate::new();
     let own = gate.clone();
-    let work = move |context: &Context, number: u32| {
-        begun.send(number).ok();
-        wait_until(|| context.is_cancelled());
-        own.pass()
-    };
+    let work = move |_: &Context, number: u32| begun.send(number);
+    let builder = fixture.builder().middleware(super::lasts_until_stop(move |_| _ = own.pass()));
 
-    let runner = fixture.builder().workers(2).task("slow", work).start().expect("it starts");
+    let runner = builder.workers(2).task("slow", work).start().expect("it starts");
     for number in 0..6 {
         runner.dispatch("slow", &number).expect("it is dispatched");
     }
@@ -318,15 +315,10 @@ fn a_stop_from_within_a_task_gives_the_others_their_grace() {
         Ok::<(), Infallible>(())
     };
     let (begun, of_begun) = unbounded();
-    let slow = move |context: &Context, (): ()| {
-        begun.send(()).ok();
-        // It goes on for a while once the stop is there.
-        context.cancelled().recv().ok();
-        thread::sleep(Duration::from_millis(300));
-        Ok::<(), Infallible>(())
-    };
+    let slow = move |_: &Context, (): ()| begun.send(());
+    let goes_on = super::lasts_until_stop(|_| thread::sleep(Duration::from_millis(300)));
 
-    let builder = fixture.builder().workers(3);
+    let builder = fixture.builder().workers(3).middleware(goes_on);
     let started = builder.task("stops", stops).task("slow", slow).start().expect("it starts");
     runner.set(started).expect("once");
     for _ in 0..2 {

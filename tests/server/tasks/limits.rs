@@ -7,12 +7,14 @@ mod pairs;
 mod rates;
 mod strays;
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use harness::{CAP, eventually};
 use taskrunner::runner::{
-    Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task, TaskResult, TaskRunner,
+    Builder, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Next, Retry, Task, TaskResult,
+    TaskRunner,
 };
 
 use super::{QueueFixture, field};
@@ -67,7 +69,15 @@ impl LimitFixture {
 
     fn start_with(&self, builder: Builder, task: &Task<String>) -> TaskRunner {
         let runs = self.runs.0.clone();
-        let work = move |context: &Context, payload| -> TaskResult {
+        thread_local!(static PAYLOAD: Cell<Option<String>> = const { Cell::new(None) });
+        let handler = |_: &Context, payload| {
+            PAYLOAD.set(Some(payload));
+            TaskResult::Ok(())
+        };
+        // A handler that waits for a stop could not succeed during one, so middleware waits instead.
+        let work = move |context: &Context, next: Next<'_>| -> TaskResult {
+            next.run()?;
+            let Some(payload) = PAYLOAD.take() else { return Ok(()) };
             let (end, ended) = bounded(1);
             runs.send(Run { payload, id: context.id().to_owned(), attempt: context.attempt(), end })?;
             // If both are ready, the result that the test has chosen wins over a stop.
@@ -76,7 +86,13 @@ impl LimitFixture {
                 recv(context.cancelled()) -> _ => Err("asked to end".into()),
             }
         };
-        builder.queue(self.fixture.queue()).workers(4).task(task, work).start().expect("it starts")
+        builder
+            .queue(self.fixture.queue())
+            .workers(4)
+            .middleware(work)
+            .task(task, handler)
+            .start()
+            .expect("it starts")
     }
 
     fn send(&self, task: &Task<String>, payloads: &str) -> Vec<String> {
@@ -113,12 +129,8 @@ impl LimitFixture {
     /// Dispatches tasks of one key and runs the first, which passes its permit to the second. That one stays in the queue.
     fn hand_over_once(&self, task: &Task<String>, payloads: &str) -> Vec<String> {
         let (ids, (began, has_begun)) = (self.send(task, payloads), bounded(1));
-        let until_stopped = move |context: &Context, _| {
-            let sent = began.send(());
-            context.cancelled().recv().ok();
-            sent
-        };
-        let runner = self.fixture.builder().workers(1).task(task, until_stopped).start().expect("it starts");
+        let builder = self.fixture.builder().workers(1).middleware(super::lasts_until_stop(|_| ()));
+        let runner = builder.task(task, move |_: &Context, _| began.send(())).start().expect("it starts");
         has_begun.recv_timeout(CAP).expect("it runs");
         runner.stop(CAP).expect("stopped");
         self.holds_back(ids.len() as u64 - 2);

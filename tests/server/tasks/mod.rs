@@ -59,6 +59,7 @@ mod thread_limit;
 mod timeouts;
 mod traffic;
 mod transactions;
+mod unfinished;
 mod unique;
 mod unreadable;
 mod wire;
@@ -73,8 +74,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, unbounded};
 use harness::{CAP, Reply, Server, eventually, unique_group, wait_until};
 use taskrunner::runner::{
-    Builder, Client, ClientBuilder, Context, Error, ErrorKind, Queue, TaskQuery, TaskResult, TaskRunner,
-    TaskState,
+    Builder, Client, ClientBuilder, Context, Error, ErrorKind, Next, Queue, TaskQuery, TaskResult,
+    TaskRunner, TaskState,
 };
 
 /// The usual reclaim delay. It is longer than any test, so a stalled machine repeats no task.
@@ -303,6 +304,18 @@ fn payloads(client: &Client, state: TaskState) -> Vec<String> {
 pub(crate) fn field<'a>(fields: &'a [(String, String)], name: &str) -> &'a str {
     let found = fields.iter().find(|(field, _)| field == name);
     found.map(|(_, value)| value.as_str()).unwrap_or_else(|| panic!("no {name} in {fields:?}"))
+}
+
+/// Middleware that lets a run go on until a stop, and then calls `then`. The handler has not noticed the stop, so it succeeds.
+pub(crate) fn lasts_until_stop(
+    then: impl Fn(&Context) + Send + Sync + 'static,
+) -> impl Fn(&Context, Next<'_>) -> TaskResult + Send + Sync + 'static {
+    move |context, next| {
+        next.run()?;
+        context.cancelled().recv_timeout(2 * CAP).ok();
+        then(context);
+        Ok(())
+    }
 }
 
 /// The code of a task.

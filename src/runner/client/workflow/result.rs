@@ -174,6 +174,8 @@ where
 {
     move |context, payload| {
         let value = run(context, payload).map_err(Into::into)?;
+        // The value of an unfinished run must neither be kept, nor fail the task for good.
+        context.check_finished()?;
         let json =
             to_limited_json("result", context.task(), &value, MAX_RESULT_BYTES).map_err(Retry::never)?;
         context.workflow().effects.detail = json;
