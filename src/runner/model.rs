@@ -15,6 +15,7 @@ mod finished;
 mod history;
 mod idempotency;
 mod inspection;
+mod json;
 mod lanes;
 mod lifecycle;
 mod limit;
@@ -57,6 +58,7 @@ pub(crate) use error_pattern::error_pattern;
 pub(crate) use fields::{Field, Fields};
 pub(crate) use history::{DEFAULT_HUNG_AFTER, LongRun, RunReport};
 pub(crate) use idempotency::{Fingerprint, IdempotencyKey};
+pub(crate) use json::read_json;
 pub(crate) use lanes::LaneList;
 pub(crate) use lifecycle::{
     FailureKind, LONGEST_OFFER_MS, MIN_CRASHES, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT,

@@ -11,9 +11,6 @@ pub(crate) const NOT_REGISTERED: &str = "which is not registered on this instanc
 /// What follows the name of an attempt that an error kept from starting.
 pub(crate) const COULD_NOT_START: &str = "could not start: ";
 
-/// In the cause of a problem, only a coalescing key follows these words.
-pub(crate) const BEFORE_KEY: &str = " The key is ";
-
 /// In the cause of a problem, only a task's error follows these words.
 pub(crate) const BEFORE_ERROR: &str = " died of an error other than the latest: ";
 

@@ -40,11 +40,6 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
                 .iter_mut()
                 .for_each(|error| error.truncate(error.find(": ").unwrap_or(error.len())));
         }
-        if let Some(key) =
-            problem.cause.find(crate::runner::text::BEFORE_KEY).filter(|_| source.hides_payloads)
-        {
-            problem.cause.truncate(key);
-        }
         if let Some(words) = problem.cause.find(BEFORE_ERROR) {
             let mut error = problem.cause.split_off(words + BEFORE_ERROR.len());
             source.hide_quoted_payload(Some(&mut error));

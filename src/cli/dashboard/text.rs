@@ -7,7 +7,7 @@ pub(crate) use crate::cli::output::group_status::timestamp;
 pub(crate) use crate::election::instance_name;
 pub(crate) use crate::runner::text::task_name;
 
-/// What the runner's own errors say before they quote from a payload or a message.
+/// What the runner's own errors say before they describe a payload. Those that 0.1.10 has stored go on to quote it.
 const BEFORE_QUOTES: [&str; 2] = [crate::runner::text::UNREADABLE_PAYLOAD, "could not read the entry"];
 
 /// With thousands separators.

@@ -1,4 +1,5 @@
-//! Writing a payload as JSON. It is refused as soon as it is too large, or nested too deeply for a worker to read.
+//! Writing a payload as JSON. It is refused as soon as it is too large, is nested too deeply for a worker to read, or
+//! has a number that JSON lacks.
 
 mod finite;
 
@@ -10,6 +11,7 @@ use serde_json::Serializer;
 use serde_json::ser::Formatter;
 use serde_json::value::RawValue;
 
+use self::finite::Finite;
 use crate::runner::error::{Error, ErrorKind};
 
 /// The longest message that is dispatched. Redis itself takes up to 512 MiB.
@@ -30,7 +32,7 @@ pub(super) fn to_limited_json(
 ) -> Result<String, Error> {
     let (mut json, failed) =
         (LimitedBuffer(Vec::new()), || format!("could not store the {what} of task {task:?}"));
-    let written = value.serialize(&mut Serializer::with_formatter(&mut json, LimitedDepth(0)));
+    let written = Finite(value).serialize(&mut Serializer::with_formatter(&mut json, LimitedDepth(0)));
     if json.0.len() > limit {
         let why = format!("it is longer than {limit} bytes; keep the data elsewhere and store a reference");
         return Err(Error::new(ErrorKind::Payload, format!("{}: {why}", failed())));
@@ -50,7 +52,7 @@ pub(super) fn write_between(
     let mut message = LimitedBuffer(Vec::with_capacity(before.len() + 256));
     message.0.extend_from_slice(before.as_bytes());
     let mut serializer = Serializer::with_formatter(&mut message, LimitedDepth(0));
-    payload.serialize(&mut serializer).map_err(|error| unwritable(task, error))?;
+    Finite(payload).serialize(&mut serializer).map_err(|error| unwritable(task, error))?;
     message.0.extend_from_slice(after.as_bytes());
     check_size(task, String::from_utf8(message.0).expect("JSON is text"))
 }

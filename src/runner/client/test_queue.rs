@@ -201,8 +201,8 @@ impl TestQueue {
         if let Some(id) = first_id(&tasks, &prepared.queue, prepared.fingerprint) {
             return Ok(id);
         }
-        if let Some(lock) = lock.as_ref().filter(|lock| is_held(&tasks, &prepared.queue, task, lock)) {
-            return Err(duplicate(task, &lock.name));
+        if lock.as_ref().is_some_and(|lock| is_held(&tasks, &prepared.queue, task, lock)) {
+            return Err(duplicate(task));
         }
         let id = format!("{}-0", tasks.len() + 1);
         let mut headers: BTreeMap<String, String> =

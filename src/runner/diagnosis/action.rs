@@ -34,6 +34,9 @@ pub(crate) enum QueueAction<'a> {
     },
     ListWorkers,
     ListDeadLetters,
+    ListFailing {
+        task: &'a str,
+    },
     ListLimited {
         task: &'a str,
     },
@@ -95,6 +98,7 @@ impl QueueAction<'_> {
             Self::Show { id } => QueueCommand::new("show").argument(id),
             Self::ListWorkers => QueueCommand::new("workers"),
             Self::ListDeadLetters => QueueCommand::new("dead list"),
+            Self::ListFailing { task } => QueueCommand::new("list --state failing").option("task", task),
             Self::ListLimited { task } => QueueCommand::new("list --state limited").option("task", task),
             Self::Resume => QueueCommand::new("resume"),
             Self::ResumeSchedule { name } => QueueCommand::new("schedules resume").argument(name),

@@ -11,7 +11,7 @@ use crate::base::{from_unix_ms, unix_ms};
 use crate::runner::model::{
     NAMED_SUSPECTS, NewDeadLetters, Outage, TaskHistory, TaskInfo, TaskStreaks, UNKNOWN_TASK_WAIT, WaitReason,
 };
-use crate::runner::text::{BEFORE_ERROR, BEFORE_KEY, NOT_REGISTERED, cause, task_name};
+use crate::runner::text::{BEFORE_ERROR, NOT_REGISTERED, cause, task_name};
 
 /// A suspect that has run for this long is not blamed, since the task that crashed it may be gone.
 const SURVIVED: Duration = Duration::from_secs(60);
@@ -90,18 +90,18 @@ fn refused_task(queue: &QueueView<'_>, dead: &NewDeadLetters) -> Option<Problem>
 
 /// Each replacement starts with its first attempt, so a busy key never leaves a dead letter.
 fn failing_key(queue: &QueueView<'_>, name: &str, streaks: &TaskStreaks) -> Option<Problem> {
-    let keys = streaks.keys.iter().filter(|(_, streak)| streak.failed >= MIN_KEY_FAILURES);
-    let keys = Vec::from_iter(keys.filter(|(_, streak)| queue.check().keeps_failing(streak, false)));
-    let (key, streak) = keys.iter().max_by_key(|(_, streak)| streak.failed)?;
+    let keys = streaks.keys.values().filter(|streak| streak.failed >= MIN_KEY_FAILURES);
+    let keys = Vec::from_iter(keys.filter(|streak| queue.check().keeps_failing(streak, false)));
+    let streak = keys.iter().max_by_key(|streak| streak.failed)?;
     let summary = format!(
         "{} is failing every run of {} for {}",
         queue.subject,
         task_name(Some(name)),
         counted(keys.len(), "key")
     );
-    let mut problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
-    problem.cause += &format!("{BEFORE_KEY}{key:?}.");
-    Some(problem.advice("Fix the cause. The key's next success clears this."))
+    let problem = queue.check().problem(ProblemKind::Failing, summary, streak, "run");
+    let advice = "Fix the cause. A key's next success clears this. See the tasks that wait for a retry:";
+    Some(problem.advice(advice).command(queue.command(QueueAction::ListFailing { task: name })))
 }
 
 /// Expired tasks are lost, so like dead letters they remain a warning after their streak.

@@ -18,6 +18,7 @@ use super::term::LeaderTerm;
 use super::upcoming::UpcomingTasks;
 use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::DelayedMessage;
 use crate::runner::shared::timings::RunTimes;
 use crate::runner::store::{
     ChoreError, DelayedSet, DueWindow, MoveResult, MoveTarget, PlannedMove, Postponed, Postponement,
@@ -387,20 +388,22 @@ fn chunks(moves: Vec<PlannedMove>, max_bytes: usize) -> Vec<Vec<PlannedMove>> {
 /// Reports the entries that were dropped as duplicates or became dead letters.
 fn report_moves(term: &LeaderTerm<'_>, moves: &[PlannedMove], results: &[MoveResult]) {
     for (planned, result) in moves.iter().zip(results) {
-        let shown = || String::from_utf8_lossy(&planned.entry).chars().take(200).collect::<String>();
         let error = match (result, &planned.target) {
-            (MoveResult::Duplicate, MoveTarget::Stream { lock: Some((lock, _)), .. }) => Error::new(
-                ErrorKind::Duplicate,
-                format!(
-                    "a delayed task was dropped, because another one with the lock {:?} has not ended: {}",
-                    lock.name,
-                    shown()
-                ),
-            ),
+            (MoveResult::Duplicate, MoveTarget::Stream { lock: Some(_), .. }) => {
+                let mut what =
+                    "a delayed task was dropped, because another one with its unique key has not ended"
+                        .to_owned();
+                if let Ok(delayed) = DelayedMessage::parse(&planned.entry) {
+                    what += &format!(": {:?} ({})", delayed.task, delayed.id.escape_debug());
+                }
+                Error::new(ErrorKind::Duplicate, what)
+            }
             (MoveResult::Moved, MoveTarget::DeadLetters(why)) => {
                 let list = term.store().keys.dead_letter_command("list");
-                let what = format!("a delayed task is a dead letter now, see `{list}`: {why}: {:?}", shown());
-                Error::new(ErrorKind::Lost, what)
+                Error::new(
+                    ErrorKind::Lost,
+                    format!("a delayed task is a dead letter now, see `{list}`: {why}"),
+                )
             }
             _ => continue,
         };

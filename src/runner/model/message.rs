@@ -268,7 +268,7 @@ fn object<'a, T: Deserialize<'a>>(bytes: &'a [u8], what: &str) -> Result<T, Stri
     if !text.trim_start().starts_with('{') {
         return Err(format!("it is no {what}: it is not a JSON object"));
     }
-    serde_json::from_str(text).map_err(|error| format!("it is no {what}: {error}"))
+    super::read_json(text).map_err(|error| format!("it is no {what}: {error}"))
 }
 
 fn null<'a>() -> &'a RawValue {

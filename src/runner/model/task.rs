@@ -469,7 +469,7 @@ impl AnyTask {
 pub(super) fn key_function<P: DeserializeOwned>(
     key: impl Fn(&P) -> String + Send + Sync + 'static,
 ) -> Arc<KeyFunction> {
-    Arc::new(move |payload: &RawValue| serde_json::from_str(payload.get()).map(|payload| key(&payload)))
+    Arc::new(move |payload: &RawValue| super::read_json(payload.get()).map(|payload| key(&payload)))
 }
 
 /// `purpose` names the key in errors.

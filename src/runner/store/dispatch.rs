@@ -250,8 +250,8 @@ fn is_script_denied(reply: &Reply) -> bool {
 pub(super) fn entry_id(task: &AnyTask, prepared: &PreparedTask, reply: Reply) -> Result<String, Error> {
     let failed = |error| Error::call(dispatching(task), error);
     let value = reply.map_err(failed)?;
-    if let (Value::Nil, Some((lock, _))) = (&value, &prepared.lock) {
-        return Err(duplicate(task, &lock.name));
+    if matches!(value, Value::Nil) && prepared.lock.is_some() {
+        return Err(duplicate(task));
     }
 
     let id = bytes(value).and_then(|id| String::from_utf8(id).ok());
@@ -277,9 +277,9 @@ impl PreparedTask {
 }
 
 /// The error for a task whose lock another task holds.
-pub(crate) fn duplicate(task: &AnyTask, lock: &str) -> Error {
+pub(crate) fn duplicate(task: &AnyTask) -> Error {
     let name = task.name();
-    let what = format!("task {name:?} was not dispatched: another one with the lock {lock:?} has not ended");
+    let what = format!("task {name:?} was not dispatched: another one with its unique key has not ended");
     Error::new(ErrorKind::Duplicate, what)
 }
 

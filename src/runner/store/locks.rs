@@ -89,7 +89,7 @@ impl LockStore<'_> {
         let request = LockRequest::for_stored_task(self.session.keys, lock, lasts);
         match self.take(&request, self.session.call_limit()) {
             Ok(taken) => Ok(taken.map(|taken| taken.lock)),
-            Err(error) => Err(Error::call(format!("take the lock {:?} of a delayed task", lock.name), error)),
+            Err(error) => Err(Error::call("take the unique lock of a delayed task", error)),
         }
     }
 
@@ -113,7 +113,7 @@ impl LockStore<'_> {
             };
 
             let is_unanswered = error.outcome() != Outcome::Refused;
-            let action = format!("extend the lock {:?} of a task that waits for its next attempt", lock.name);
+            let action = "extend the unique lock of a task that waits for its next attempt";
             report(Error::call(action, error));
             if is_unanswered {
                 return;

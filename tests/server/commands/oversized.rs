@@ -52,14 +52,10 @@ fn assert_shortened(message: &str) {
 }
 
 #[test]
-fn an_error_keeps_both_ends_of_a_huge_name_or_key() {
+fn an_error_keeps_both_ends_of_a_huge_name() {
     let server = Server::start();
     let client = Client::builder(server.url(), "shop").call_limit(CAP).connect().expect("good options");
     assert_shortened(&client.dispatch(&huge(), &()).expect_err("an unknown task").to_string());
-
-    let task = Task::<()>::new("mail").unique_by(2 * CAP, |()| huge());
-    task.dispatch(&client, &()).expect("it is the first");
-    assert_shortened(&task.dispatch(&client, &()).expect_err("a duplicate").to_string());
 }
 
 #[test]

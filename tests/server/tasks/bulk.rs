@@ -85,7 +85,7 @@ fn a_task_that_cannot_be_dispatched_keeps_no_other_from_it() {
     let one = Task::<u32>::new("one").unique_by(MINUTE, u32::to_string);
     let results = one.dispatch_many(&client, [1, 2, 1, 3]);
     let reported = results[2].as_ref().expect_err("another has the lock").to_string();
-    assert!(reported.contains("\"one:1\" has not ended"), "{reported}");
+    assert!(reported.contains("its unique key has not ended"), "{reported}");
     assert_eq!(kinds(results), [Ok(()), Ok(()), Err(ErrorKind::Duplicate), Ok(())]);
     assert_eq!(fixture.remaining().entries, 5);
 }

@@ -626,7 +626,7 @@ fn on_a_cluster_a_dispatch_that_cannot_take_its_lock_leaves_none_behind() {
     // No task was added, whatever became of the lock.
     assert_eq!(error.kind(), ErrorKind::Transient, "{error}");
     assert!(
-        error.to_string().contains("one:7") && error.to_string().contains("OOM"),
+        error.to_string().contains("take its unique lock") && error.to_string().contains("OOM"),
         "{}",
         error.to_string()
     );

@@ -40,6 +40,7 @@ mod migration;
 mod model;
 mod monitor;
 mod outages;
+mod payloads;
 mod periodic;
 mod predictions;
 mod queue_commands;

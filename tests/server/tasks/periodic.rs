@@ -193,7 +193,7 @@ fn a_unique_periodic_task_runs_by_hand_only_if_another_one_has_ended() {
     let run = || runner.client().run_schedule("note");
     eventually(CAP, run);
     let error = run().expect_err("it has not ended");
-    assert!(error.kind() == ErrorKind::Duplicate && error.to_string().contains("note:7"), "{error}");
+    assert!(error.kind() == ErrorKind::Duplicate && error.to_string().contains("\"note\""), "{error}");
 }
 
 #[test]

@@ -37,7 +37,6 @@ fn of_ten_threads_that_dispatch_it_at_once_one_gets_it_in() {
         let refused: Vec<_> = outcomes.iter().filter_map(|outcome| outcome.as_ref().err()).collect();
         assert_eq!(refused.len(), 9);
         assert!(refused.iter().all(|error| error.kind() == ErrorKind::Duplicate), "{refused:?}");
-        assert!(refused[0].to_string().contains(&format!("mail:a{round}")), "{}", refused[0]);
     }
     assert_eq!(fixture.remaining().entries, 20);
 }

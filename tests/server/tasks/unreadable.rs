@@ -31,8 +31,8 @@ fn a_delayed_task_whose_key_the_leader_cannot_read_is_still_unique() {
     let first = first.expect("it is dispatched");
     assert_eq!(runs.recv_timeout(CAP), Ok((100_000, 1)));
     assert_eq!(task.dispatch(new.client(), "a").map_err(|error| error.kind()), Err(ErrorKind::Duplicate));
-    task.dispatch_after(new.client(), "a", Duration::ZERO).expect("it is dispatched");
-    fixture.wait_for_error(ErrorKind::Duplicate, "note:a");
+    let late = task.dispatch_after(new.client(), "a", Duration::ZERO).expect("it is dispatched");
+    fixture.wait_for_error(ErrorKind::Duplicate, late.id());
 
     task.cancel(new.client(), first.id()).expect("the server answers");
     fixture.wait_until_empty();
@@ -58,8 +58,8 @@ fn a_delayed_task_that_the_leader_does_not_know_is_still_unique() {
     let first = task.dispatch_after(new.client(), &1, Duration::ZERO).expect("it is dispatched");
     assert_eq!(runs.recv_timeout(CAP), Ok(1));
     assert_eq!(task.dispatch(new.client(), &1).map_err(|error| error.kind()), Err(ErrorKind::Duplicate));
-    task.dispatch_after(new.client(), &1, Duration::ZERO).expect("it is dispatched");
-    fixture.wait_for_error(ErrorKind::Duplicate, "note:1");
+    let late = task.dispatch_after(new.client(), &1, Duration::ZERO).expect("it is dispatched");
+    fixture.wait_for_error(ErrorKind::Duplicate, late.id());
 
     task.cancel(new.client(), first.id()).expect("the server answers");
     fixture.wait_until_empty();

@@ -6,7 +6,7 @@ use serde::de::DeserializeOwned;
 use crate::runner::client::context::Context;
 use crate::runner::client::payload::to_limited_json;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::Progress;
+use crate::runner::model::{Progress, read_json};
 use crate::runner::store::RunUpdate;
 
 const MAX_CHECKPOINT_BYTES: usize = 64 << 10;
@@ -77,7 +77,7 @@ impl Context {
         };
         let Some(json) = saved.checkpoint else { return Ok(None) };
         self.workflow().effects.has_saved = true;
-        serde_json::from_str(&json).map(Some).map_err(|error| {
+        read_json(&json).map(Some).map_err(|error| {
             let what =
                 format!("could not read the checkpoint of task {:?} as the requested type", self.task());
             Error::with(ErrorKind::Payload, what, error)

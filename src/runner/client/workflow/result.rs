@@ -15,7 +15,7 @@ use crate::runner::client::handle::Client;
 use crate::runner::client::middleware::TaskResult;
 use crate::runner::client::payload::to_limited_json;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, Completion, Retry, Task};
+use crate::runner::model::{AnyTask, Completion, Retry, Task, read_json};
 use crate::runner::store::RecordName;
 
 const MAX_RESULT_BYTES: usize = 1 << 20;
@@ -133,7 +133,7 @@ impl<P, R: DeserializeOwned> TaskWithResult<P, R> {
         let completion = backend.wait_until(RecordName::Result(id), timeout, || backend.result(id))?;
         match completion {
             Some(Completion::Succeeded(json)) => {
-                let value = serde_json::from_str(&json).map_err(|error| {
+                let value = read_json(&json).map_err(|error| {
                     let what =
                         format!("could not read the result of task {:?} ({id}) as its type", task.name());
                     Error::with(ErrorKind::Payload, what, error)

@@ -91,8 +91,8 @@ fn in_a_cluster_a_lock_that_is_refused_holds_up_only_its_own_task() {
         .collect();
     let of = |kind| told.iter().filter(|told| told.0 == kind).map(|told| &*told.1).collect::<Vec<_>>();
     let refused = of(ErrorKind::Permanent);
-    assert!((1..=3).contains(&refused.len()) && refused[0].contains("\"unique:no\""), "{told:?}");
-    assert!(of(ErrorKind::Duplicate)[0].contains("\"unique:data\""), "{told:?}");
+    assert!((1..=3).contains(&refused.len()) && refused[0].contains("take the unique lock"), "{told:?}");
+    assert!(of(ErrorKind::Duplicate)[0].ends_with("\"unique\" (2)"), "{told:?}");
     server.command(&["ACL", "SETUSER", "few", "~*"]);
     let given = Instant::now();
     while server.command(&["ZCARD", DELAYED]).int() > 0 {
@@ -328,7 +328,7 @@ fn a_unique_task_that_is_due_takes_its_lock_and_is_dropped_and_told_where_anothe
     assert!(entries[0][1].contains(&format!(r#""unique_key":"unique:a","unique_lock_value":"{value}""#)));
     let told = leader.errors(ErrorKind::Duplicate);
     assert_eq!(told.len(), 2);
-    assert!(told[0].contains("\"unique:a\""), "{told:?}");
+    assert!(told[0].ends_with("\"unique\" (1)"), "{told:?}");
     assert_eq!(server.command(&["ZCARD", DELAYED]).int(), 0);
 }
 

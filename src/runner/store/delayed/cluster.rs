@@ -125,8 +125,7 @@ impl DelayedStore<'_> {
                 Ok(None) => MoveResult::Duplicate,
                 Err(error) => {
                     is_unanswered = error.outcome() != Outcome::Refused;
-                    let action =
-                        format!("take the lock {:?} of a delayed task (this is tried again)", lock.name);
+                    let action = "take the unique lock of a delayed task (this is tried again)";
                     report.error.get_or_insert_with(|| Error::call(action, error));
                     MoveResult::Refused
                 }

@@ -89,7 +89,7 @@ impl UniqueDispatch<'_> {
             Ok(taken) => taken,
             Err(error) => {
                 let mut action =
-                    format!("take the lock {:?}, so task {:?} was not dispatched", lock.name, task.name());
+                    format!("take its unique lock, so task {:?} was not dispatched", task.name());
                 if may_be_taken && !self.release(&request) {
                     action.push_str(&format!("; the lock may be held until it expires, in {lasts:?}"));
                 }
@@ -104,7 +104,7 @@ impl UniqueDispatch<'_> {
             self.release(&request);
             return entry_id(task, &prepared, earlier);
         }
-        let Some(taken) = taken else { return Err(duplicate(task, &lock.name)) };
+        let Some(taken) = taken else { return Err(duplicate(task)) };
 
         // The message names the key that was taken, so that the worker releases it.
         prepared.message = taken.lock.put_into(&prepared.message).into_owned();

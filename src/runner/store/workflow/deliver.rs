@@ -21,7 +21,6 @@ use crate::runner::model::UniqueLock;
 use crate::runner::settings::Queue;
 use crate::runner::store::keys::unique_lock;
 use crate::runner::store::locks::LockRequest;
-use crate::runner::store::reply::text;
 use crate::runner::store::settle::command::eval_ending;
 use crate::runner::store::{QueueStore, Registry, Script, Session, script};
 
@@ -106,9 +105,7 @@ impl OutboxStore<'_> {
             let reply = replies.swap_remove(0);
             // Only a script that has taken locks replies with a list.
             if let Ok(Value::Array(duplicates)) = &reply {
-                for name in duplicates {
-                    log_duplicate(text(name).unwrap_or_default());
-                }
+                duplicates.iter().for_each(|_| log_duplicate());
             }
             deliveries.insert(position, reply.map(|_| Delivery::Done));
         }
@@ -240,7 +237,7 @@ impl Recipient<'_> {
         }
 
         let Some(taken) = taken else {
-            log_duplicate(&lock.name);
+            log_duplicate();
             self.apply(message, &LockOutcome::HeldByOther)?;
             return Ok(Delivery::Done);
         };
@@ -291,6 +288,6 @@ impl Recipient<'_> {
     }
 }
 
-fn log_duplicate(lock: &str) {
-    log::debug!("a follow-up is dropped: another task with the lock {lock:?} has not ended");
+fn log_duplicate() {
+    log::debug!("a follow-up is dropped: another task with its unique key has not ended");
 }

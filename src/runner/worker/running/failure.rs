@@ -164,7 +164,7 @@ fn release_stray_lock(task: &HeldTask<'_>, kind: FailureKind<'_>, error: &Error)
         Ok(true) => instance.settle(queue, Settlement::Unlock(lock)),
         Ok(false) => {}
         Err(error) => {
-            let action = format!("release the lock {:?} of a unique task", lock.name);
+            let action = format!("release the lock of unique task {:?}", task.name());
             instance.report_unless(&instance.exiting, Error::call(action, error));
         }
     }

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 use super::metrics::TaskMetricsByQueue;
 use crate::base::caught;
 use crate::runner::client::{BareHandler, Context, Hooks, TaskResult};
-use crate::runner::model::{AnyTask, NextAttempt, Retry, Task, TextError};
+use crate::runner::model::{AnyTask, NextAttempt, Retry, Task, TextError, read_json};
 use crate::runner::shared::timings::RunTimes;
 
 /// A task with the user's code that runs it.
@@ -57,14 +57,14 @@ impl Handler {
         // A test client calls `bare`, inside its own middleware. Workers call `run`.
         let bare_code = Arc::clone(&user_code);
         let bare = move |context: &Context, json: &RawValue| -> TaskResult {
-            let payload = serde_json::from_str(json.get()).map_err(Retry::never)?;
+            let payload = read_json(json.get()).map_err(Retry::never)?;
             bare_code(context, payload).map_err(Into::into)
         };
 
         let run = move |hooks: &Hooks, context: &Context, json: &RawValue| {
             // The payload is read outside the middleware, which could otherwise discard a task that another version of the
             // program can read.
-            let payload = serde_json::from_str(json.get()).map_err(RunError::Payload)?;
+            let payload = read_json(json.get()).map_err(RunError::Payload)?;
 
             // The middleware sees a panic as an ordinary error, so only this flag tells the two apart afterwards.
             let mut has_panicked = false;
@@ -78,7 +78,7 @@ impl Handler {
             result.map_err(|error| run_error(TextError::new(&*error), NextAttempt::of(&*error)))
         };
 
-        let read = |payload: &RawValue| serde_json::from_str::<P>(payload.get()).map(drop);
+        let read = |payload: &RawValue| read_json::<P>(payload.get()).map(drop);
         Self {
             task: task.into(),
             run: Box::new(run),

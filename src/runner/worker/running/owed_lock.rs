@@ -43,8 +43,8 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
         Ok(Some(lock)) => put_back(task, declared, message, &lock),
         Ok(None) => {
             let what = format!(
-                "a delayed task was dropped, because another one with the lock {:?} has not ended: {}",
-                lock.name,
+                "a delayed task was dropped, because another one with its unique key has not ended: {:?} ({})",
+                task.name(),
                 task.full_id(),
             );
             task.report(Error::new(ErrorKind::Duplicate, what));

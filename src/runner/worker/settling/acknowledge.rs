@@ -126,9 +126,9 @@ impl Operation for UniqueLock {
         let mut first_error = None;
 
         // There is one reply for each lock, in order. Only the locks that are worth another try stay.
-        locks.retain(|lock| {
+        locks.retain(|_| {
             let Some(Err(error)) = replies.next() else { return false };
-            let error = Error::call(format!("release the lock {:?} of a unique task", lock.name), error);
+            let error = Error::call("release the lock of a unique task", error);
             // A permission or a login may work later. Any other permanent error means that the key is not a lock of ours.
             let is_worth_retrying = error.may_pass() || is_denied(&error);
             first_error.get_or_insert(error);

@@ -93,7 +93,7 @@ fn a_later_success_in_the_history_ends_a_streak() {
 
 #[test]
 #[ignore = "slow"]
-fn a_coalescing_key_that_always_fails_is_named_among_healthy_ones_unless_payloads_are_hidden() {
+fn a_coalescing_key_that_always_fails_is_reported_among_healthy_ones_and_not_quoted() {
     let shop = Shop::new();
     let sync = Task::new("sync").coalesce_by(|it: &u32| format!("tenant-{}", it % 1000)).backoff(|_| HOUR);
     // A damaged record holds up nothing.
@@ -102,9 +102,8 @@ fn a_coalescing_key_that_always_fails_is_named_among_healthy_ones_unless_payload
     for _ in 0..2 {
         shop.deploy(&sync, &[&[1, 2, 1007][..]; 6]);
     }
-    shop.reports("failing", &["critical", "sync for 1 key", "12 of 12 runs", "tenant-7", "no route"]);
-    let dashboard = Dashboard::start(&shop.server.url(), None, &["--hide-payloads"]);
-    assert!(!dashboard.shows("/", &["sync for 1 key"]).text.contains("tenant-7"));
+    let problem = shop.reports("failing", &["critical", "sync for 1 key", "12 of 12 runs", "no route"]);
+    assert!(!problem.to_string().contains("tenant-7"), "{problem}");
     shop.keeps_reporting("failing");
     shop.deploy(&sync, &[&[7]]);
     shop.stops_reporting("failing");

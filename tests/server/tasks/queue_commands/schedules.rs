@@ -46,7 +46,7 @@ fn set_keeps_what_a_program_has_stored() {
 
     // The first run holds the lock.
     assert_eq!(shop.json("schedules run ada")[0]["queue"], "urgent");
-    assert_has(&shop.run("schedules run ada").exits(1).1, &["report:7"]);
+    assert_has(&shop.run("schedules run ada").exits(1).1, &["another one with its unique key"]);
 }
 
 #[test]
