@@ -241,8 +241,9 @@ impl Deploy<'_> {
     }
 
     fn wait_for_refusal(&self, subject: &mut Subject) {
-        let is_refused =
-            |task: &TaskInfo| task.error.as_ref().is_some_and(|error| error.contains(UNKNOWN_PAYLOAD));
+        let is_refused = |task: &TaskInfo| {
+            task.error.as_ref().is_some_and(|error| error.contains("could not read the payload"))
+        };
         let refused = self.find(subject, TaskState::Failing, is_refused);
         // No dispatch has returned the ids of these.
         if self.detour.is_follow_up() || self.detour == Detour::Periodic {
@@ -272,15 +273,13 @@ impl Deploy<'_> {
     }
 }
 
-const UNKNOWN_PAYLOAD: &str = "this version knows only blockers";
-
 /// The only payload that the outdated instance can read.
 struct Blocker;
 
 impl<'de> Deserialize<'de> for Blocker {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = <String as Deserialize>::deserialize(deserializer)?;
-        if text == "blocker" { Ok(Self) } else { Err(de::Error::custom(UNKNOWN_PAYLOAD)) }
+        if text == "blocker" { Ok(Self) } else { Err(de::Error::custom("this version knows only blockers")) }
     }
 }
 
