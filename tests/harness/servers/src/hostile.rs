@@ -143,14 +143,15 @@ impl Shared {
         loop {
             let command = parser.parse_value(&mut stream).map_err(io::Error::other)?;
             let words: Vec<String> = from_redis_value_ref(&command).map_err(io::Error::other)?;
-            // A renewal has three arguments after its two keys.
+            // A renewal has three arguments after its two keys, and an attempt has far more.
             let renews = words.len() == 8;
+            let attempts = words.len() > 12;
             match (&*words[0], self.stage) {
                 ("HELLO", Stage::Greeting) | ("EVAL", Stage::Operation) => {
                     return self.attack(&mut stream, "");
                 }
                 ("EVAL", Stage::Renewal) if renews => return self.attack(&mut stream, ""),
-                ("EVAL", Stage::Renewal) if words.len() == 14 => {
+                ("EVAL", Stage::Renewal) if attempts => {
                     let token = words[7].parse::<u64>().map_err(io::Error::other)? + 1;
                     let token = format!("${}\r\n{token}\r\n", token.to_string().len());
                     stream.write_all(format!("*3\r\n$3\r\nwon\r\n{token}{token}").as_bytes())?;
