@@ -505,7 +505,10 @@ fn what_may_not_be_deleted_is_acknowledged_all_the_same_and_a_stop_is_bounded() 
     const TASKS: u32 = 12_000;
 
     let fixture = QueueFixture::new("no-xdel");
-    fixture.server.command(&["ACL", "SETUSER", "keeps", "on", ">pass", "~*", "&*", "+@all", "-xdel"]);
+    // A large acknowledgement deletes with XTRIM.
+    fixture
+        .server
+        .command(&["ACL", "SETUSER", "keeps", "on", ">pass", "~*", "&*", "+@all", "-xdel", "-xtrim"]);
     fixture.fill(TASKS);
     let (note, noted) = noting::<u32>();
     let errors = Arc::new(Mutex::new(Vec::new()));
