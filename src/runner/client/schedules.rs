@@ -37,7 +37,8 @@ impl Client {
     /// # Errors
     ///
     /// [`Permanent`](ErrorKind::Permanent) if the schedule is invalid, its name has more than 512 bytes, its message has more than
-    /// 64 KiB, a runner declares its name, or it needs a name of its own. Otherwise those of [`dispatch`](Self::dispatch). Once a move has taken the schedule
+    /// 64 KiB, a runner declares its name, or it needs a name of its own. Otherwise those of [`dispatch`](Self::dispatch).
+    /// Once a move has taken the schedule
     /// out of its old queue, a transient failure has the kind [`Unknown`](ErrorKind::Unknown).
     ///
     /// # Examples

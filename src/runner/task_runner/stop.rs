@@ -55,8 +55,8 @@ impl TaskRunner {
     /// at once. Running tasks are acknowledged as they end. **It does not empty the queue**: waiting tasks stay in Redis.
     ///
     /// Tasks notice the stop by [`Context::is_cancelled`](crate::runner::Context::is_cancelled), at once unless
-    /// you set [`interrupt_after`](crate::runner::Builder::interrupt_after). If one has noticed it, or returns an error, another instance runs it at once. One
-    /// that outlives the grace keeps its thread, and runs again elsewhere after the reclaim delay. Neither uses an
+    /// you set [`interrupt_after`](crate::runner::Builder::interrupt_after). If one has noticed it, or returns an error,
+    /// another instance runs it at once. One that outlives the grace keeps its thread, and runs again elsewhere after the reclaim delay. Neither uses an
     /// attempt. After the return, nothing is sent for this instance.
     ///
     /// It blocks for the grace, if running tasks and storing their outcomes take that long, or for the elector's

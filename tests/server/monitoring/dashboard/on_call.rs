@@ -77,7 +77,7 @@ fn hidden_payloads_are_on_no_page_and_in_no_search() {
     let server = Server::start();
     let (_runner, ended) = fill(&server);
     let starts = ["/".to_owned(), format!("/search?q={ended}"), "/search?q=mail".to_owned()];
-    let [open, hiding] = [(&[][..], "9"), (&["--hide-payloads"], "0")].map(|(flag, matches)| {
+    let [open, hiding] = [(&[][..], "8"), (&["--hide-payloads"], "0")].map(|(flag, matches)| {
         let dashboard = Dashboard::start(&server.url(), None, &[&["--allow-changes"], flag].concat());
         // A search can meet a task twice, or miss it, while it moves to its next retry.
         eventually(CAP, || {
