@@ -84,7 +84,7 @@ impl<C: Chance> World<'_, C> {
         let now = it.local(self.now);
         let Some(work) = it.work.as_mut().filter(|work| work.token == token) else { return };
         work.is_leaving = true;
-        work.may_lose_lease = reason.is_failure()
+        work.may_lose_lease |= reason.is_failure()
             || matches!(reason, Reason::Resigned | Reason::Lost)
             || work.hung_since().is_some();
         work.grace_from = match work.starting_until {
@@ -124,8 +124,13 @@ impl<C: Chance> World<'_, C> {
             input,
             Input::JobFailed { .. } | Input::Answer { result: Ok(Answer::Renewed { resign: true, .. }), .. }
         );
-        let Some(work) = it.work.as_mut().filter(|work| work.is_leaving) else { return };
-        work.may_lose_lease |= is_lost || must_hand_over || work.hung_since().is_some();
+        let Some(work) = it.work.as_mut() else { return };
+        // This also counts if the term expires with this input.
+        work.may_lose_lease |= must_hand_over;
+        if !work.is_leaving {
+            return;
+        }
+        work.may_lose_lease |= is_lost || work.hung_since().is_some();
         if work.starting_until.is_none() || matches!(input, Input::Stop) || is_lost {
             work.grace_from = work.grace_from.min(now);
         }
