@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use harness::sentinels::MASTER;
 use harness::server::free_port;
-use harness::{CAP, Process, Proxy, Reply, Sentinels, Server, eventually, rounds, run, wait_until};
+use harness::{CAP, Process, Reply, Sentinels, Server, eventually, rounds, run, wait_until};
 use rustix::process::Signal;
 
 use super::TASKRUNNER;
@@ -117,15 +117,13 @@ pub(super) fn writes_resume_after_a_standby_has_led_on_the_old_primary(engine: E
     group.next_commit();
 
     let old_primary = servers.server(servers.master());
-    let to_sentinel = Proxy::to(servers.sentinel(0));
-    let standby = group.add(&format!("redis-sentinel://{}/{MASTER}?ephemeral=true", to_sentinel.address()));
+    let standby = group.add(&old_primary.url());
     let mut status = Command::new(TASKRUNNER);
     status.args(["status", "--redis", &old_primary.url(), "--group", GROUP, "--check", "--min-standbys=1"]);
     wait_until(|| run(&mut status).status.success());
     group.fill(&servers.url());
 
-    // The standby misses the failover, and wins when the old primary's copy of the lease expires.
-    to_sentinel.hold();
+    // The standby asks no Sentinel, so it wins when the old primary's copy of the lease expires.
     eventually(CAP, || match servers.sentinel(0).command(&["SENTINEL", "FAILOVER", MASTER]) {
         Reply::Text(_) => Ok(()),
         refused => Err(refused),
@@ -133,8 +131,8 @@ pub(super) fn writes_resume_after_a_standby_has_led_on_the_old_primary(engine: E
     let stray = group.journal.wait_for(|event| event.pid == standby && event.step == Step::Committed);
     group.journal.wait_for(|event| event.pid != standby && event.step == Step::Rejected);
 
-    to_sentinel.pass();
     // Until the standby has left the old primary, the two leaders reject each other in turn.
+    group.fleet.kill(standby);
     wait_until(|| !old_primary.command(&["CLIENT", "LIST"]).text().contains("name=taskrunner"));
     let new_primary = servers.server(servers.master());
     group.resumes_with(|token| token > stray.token && token == latest_token(new_primary));
