@@ -70,6 +70,8 @@ pub(super) struct Instance {
     /// When it was asked to stop, unless a fault has delayed the stop since.
     pub(super) stopping: Option<Nanos>,
     pub(super) last_demotion: Option<Demotion>,
+    /// When its last release ended. The pause after a term counts from about then.
+    pub(super) released_at: Nanos,
 }
 
 /// The end of a term.
@@ -214,6 +216,7 @@ impl Instance {
             leaves_lease: false,
             stopping: None,
             last_demotion: None,
+            released_at: 0,
         }
     }
 

@@ -7,6 +7,7 @@ use super::super::plan::{Conditions, LONGEST_RESERVATION, MS, Nanos, nanos};
 use super::super::server::{Held, Server, is_parked};
 use super::{Event, World};
 use crate::election::model::Reason;
+use crate::election::rules::machine::ElectionActivity;
 use crate::election::rules::succession::{RESERVATION, SHORT_TERM, UNSTABLE_TERMS};
 
 impl<C: Chance> World<'_, C> {
@@ -112,9 +113,12 @@ impl<C: Chance> World<'_, C> {
             // The instances that could contend when the lease ended.
             let able = self.instances.iter().filter(|it| {
                 let rests = it.last_demotion.is_some_and(|Demotion { at, reason }| {
-                    reason != Reason::Stopped && at + nanos(it.settings.timing.wait) * 2 > since
+                    let pause_ends = at.max(it.released_at) + nanos(it.settings.timing.wait) * 2;
+                    reason != Reason::Stopped && pause_ends > since
                 });
-                it.machine.is_some()
+                it.machine
+                    .as_ref()
+                    .is_some_and(|machine| machine.activity(it.local(now)) != ElectionActivity::Holding)
                     && it.stopping.is_none()
                     && it.started_at.max(it.free_at) + 20 * MS < since
                     && it.work.is_none()

@@ -221,6 +221,7 @@ impl<C: Chance> World<'_, C> {
                     let calm = self.plan.conditions == Conditions::Calm;
                     self.checker.holds(now, !calm || excused, || format!("{who} leaves its lease behind"));
                     self.instances[who].leaves_lease = unreleased.is_some();
+                    self.instances[who].released_at = now;
                 }
                 Effect::LeaderChanged(leader) => {
                     let it = &mut self.instances[who];
