@@ -97,22 +97,16 @@ impl RedisStore {
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```
     pub fn check(&self, group: &str) -> Result<Vec<Finding>, Error> {
-        self.check_within(group, CHECK_LIMIT, |_, _| ())
+        self.check_within(group, CHECK_LIMIT, false)
     }
 
     /// Like [`check`](Self::check), for a group that runs tasks, and with another time limit.
     #[cfg(feature = "cli")]
     pub(crate) fn check_for_tasks(&self, group: &str, limit: Duration) -> Result<Vec<Finding>, Error> {
-        self.check_within(group, limit, judge_for_queues)
+        self.check_within(group, limit, true)
     }
 
-    /// `adjust` gets the text of INFO, and may change the findings.
-    fn check_within(
-        &self,
-        group: &str,
-        limit: Duration,
-        adjust: fn(&str, &mut [Finding]),
-    ) -> Result<Vec<Finding>, Error> {
+    fn check_within(&self, group: &str, limit: Duration, has_queues: bool) -> Result<Vec<Finding>, Error> {
         let group = group_in(self, group)?;
         let (mut probe, mut listener) = Probe::with_listener(self)?;
         let deadline = Deadline::new(Instant::now() + limit, &probe.session().waker());
@@ -177,7 +171,14 @@ impl RedisStore {
             Some(finding) => findings.push(finding),
             None => findings.extend(judge_for(self, &mut probe, &group, &info, &deadline)),
         }
-        adjust(&info, &mut findings);
+        if has_queues {
+            judge_for_queues(&info, &mut findings);
+            let has_replicas = field(&info, "connected_slaves").is_some_and(|count| count != "0");
+            if has_replicas && probe.refuses_wait(&group, &deadline) {
+                let text = "the server refuses WAIT, so a failover can lose the latest tasks";
+                findings.push(Finding::problem("replicas", text, "give this user +wait"));
+            }
+        }
 
         // These come last, because a silent seed or Sentinel uses up time. A cluster's replica redirects writes whatever its
         // settings.
@@ -379,20 +380,12 @@ fn unsupported(subject: &'static str, consequence: &str, refusals: &[Refusal]) -
     Some(Finding::problem(subject, format!("{consequence}, because {}", refusal.text), SUPPORT_ADVICE))
 }
 
-/// Corrects the findings for a server that has task queues. Strict mode protects only a lease.
-#[cfg(feature = "runner")]
+/// Corrects the findings for a server that has task queues.
 fn judge_for_queues(info: &str, findings: &mut [Finding]) {
     for finding in findings {
         if finding.subject == "persistence" && field(info, "aof_enabled") == Some("0") {
             let text = "a restart can lose tasks: the append-only file is off";
             *finding = Finding::problem("persistence", text, PERSISTENCE_ADVICE);
-        }
-        if finding.subject == "replicas" && finding.text == PARKS_AFTER_FAILOVER {
-            let text = "a failover can lose the latest tasks: replicas are a moment behind";
-            *finding = Finding::problem("replicas", text, "use wait_for_replicas");
-        } else if let ("replicas", Some(advice)) = (finding.subject, &mut finding.advice) {
-            finding.text += ", and can lose the latest tasks";
-            *advice += " for the lease, and wait_for_replicas for the tasks";
         }
     }
 }

@@ -6,7 +6,7 @@
 //! - [`endpoint`] knows the servers: URLs, a cluster's slots, and the primary that Sentinels name.
 //! - [`connect`] looks a server up, connects and logs in.
 //! - [`wire`] sends and receives bytes until the deadline, and turns them into values.
-//! - [`call`] sends requests, shortens their scripts to digests, and decides what is sent again.
+//! - [`call`] sends requests, shortens their scripts to digests, decides what is sent again, and waits for replicas.
 //!
 //! URLs, commands and values come from the `redis` crate. Its connections are not used: they limit each read instead of
 //! the whole call, send a command again whose outcome is unknown, and never recover from the loss of a cluster node.
@@ -26,14 +26,20 @@ mod wire;
 pub(crate) use call::attempt::Reply;
 #[cfg(feature = "runner")]
 pub(crate) use call::changes::{Generation, ServerChanges};
+#[cfg(feature = "runner")]
+pub(crate) use call::confirm::{Demand, Unconfirmed};
 pub(crate) use call::connection::Connection;
 pub(crate) use call::request::Request;
+#[cfg(feature = "runner")]
+pub(crate) use call::request::Wait;
 pub(crate) use call::{CallRoute, Response};
 pub(crate) use connect::lookup::{Lookups, Resolver};
 pub(crate) use deadline::{Deadline, Waker};
 pub(crate) use endpoint::Endpoint;
 pub(crate) use endpoint::cluster::slot;
 pub(crate) use endpoint::primary::proof::SentinelProof;
+#[cfg(feature = "runner")]
+pub(crate) use endpoint::replicas::REPLICA_WAIT;
 pub use endpoint::server::Credentials;
 pub(crate) use error::{CallError, ErrorClass, Outcome};
 pub(crate) use error_code::ErrorCode;

@@ -7,6 +7,8 @@
 
 pub(super) mod attempt;
 pub(super) mod changes;
+#[cfg(feature = "runner")]
+pub(super) mod confirm;
 pub(super) mod connection;
 pub(super) mod digests;
 pub(super) mod request;
@@ -23,7 +25,7 @@ use redis::Cmd;
 
 use self::attempt::{Attempt, Reply, Route, fewer_replicas};
 use self::connection::{Connection, Sent};
-use self::request::{Pipeline, Request};
+use self::request::{Pipeline, Request, Wait};
 use self::resend::{MAX_REDIRECTS, Next, Resends, Scope, decide};
 use super::deadline::Deadline;
 use super::endpoint::Topology;
@@ -83,21 +85,32 @@ impl Connection {
         wait: Option<&Cmd>,
         deadline: &Deadline,
     ) -> Response {
-        self.complete(request, wait, self.route_for(request), None, deadline)
+        self.complete(request, wait.map(Wait::from), self.route_for(request), None, deadline)
     }
 
-    /// The first half of a [`call`](Self::call): sends the commands, and does not wait for the replies.
+    /// The first half of a [`call_and_wait`](Self::call_and_wait): sends the commands, and does not wait for the replies.
     #[cfg(feature = "runner")]
-    pub(crate) fn begin(&mut self, request: &Request, deadline: &Deadline) -> SentRequest {
+    pub(crate) fn begin(
+        &mut self,
+        request: &Request,
+        wait: Option<&Cmd>,
+        deadline: &Deadline,
+    ) -> SentRequest {
         let is_cluster = self.connector.endpoint.is_cluster();
-        let pipeline = Pipeline { request, pending: &request.positions(), wait: None };
+        let pipeline = Pipeline { request, pending: &request.positions(), wait: wait.map(Wait::from) };
         SentRequest((!is_cluster).then(|| self.send(&Route::default(), pipeline, deadline)))
     }
 
-    /// The second half of a [`call`](Self::call): receives the replies.
+    /// The second half, for the same `wait`: receives the replies.
     #[cfg(feature = "runner")]
-    pub(crate) fn finish(&mut self, request: &Request, sent: SentRequest, deadline: &Deadline) -> Response {
-        self.complete(request, None, self.route_for(request), sent.0, deadline)
+    pub(crate) fn finish(
+        &mut self,
+        request: &Request,
+        wait: Option<Wait<'_>>,
+        sent: SentRequest,
+        deadline: &Deadline,
+    ) -> Response {
+        self.complete(request, wait, self.route_for(request), sent.0, deadline)
     }
 
     /// Sends a command without a key to the node that `CLUSTER SLOTS` has named, and to no other. An empty host stands
@@ -146,7 +159,7 @@ impl Connection {
     fn complete(
         &mut self,
         request: &Request,
-        wait: Option<&Cmd>,
+        wait: Option<Wait<'_>>,
         route: Route,
         sent: Option<Sent>,
         deadline: &Deadline,
@@ -162,7 +175,7 @@ impl Connection {
     fn resend(
         &mut self,
         request: &Request,
-        wait: Option<&Cmd>,
+        wait: Option<Wait<'_>>,
         mut route: Route,
         mut attempt: Attempt,
         deadline: &Deadline,

@@ -3,6 +3,8 @@
 pub(super) mod cluster;
 pub(super) mod poller;
 pub(super) mod primary;
+#[cfg(feature = "runner")]
+pub(super) mod replicas;
 pub(super) mod sentinel;
 pub(super) mod server;
 pub(super) mod url;
@@ -45,6 +47,8 @@ pub(crate) struct Endpoint {
     /// Whether it was logged that a server does not say if it is a primary.
     pub(super) role_warning: Arc<log::WarningFlag>,
     pub(super) digests: Arc<ScriptDigests>,
+    #[cfg(feature = "runner")]
+    pub(super) replicas: Arc<replicas::ReplicaCounts>,
     /// How all keys and channels begin, if the user has chosen that. Callers add it; only advice here uses it.
     key_prefix: Option<Arc<str>>,
 }
@@ -156,6 +160,8 @@ impl Endpoint {
             login: None,
             role_warning: Arc::default(),
             digests: Arc::default(),
+            #[cfg(feature = "runner")]
+            replicas: Arc::default(),
             key_prefix: None,
         }
     }

@@ -747,10 +747,10 @@ impl Builder {
         self
     }
 
-    /// Makes the dispatches of this runner's [client](TaskRunner::client) durable, like
+    /// Demands replicas for the dispatches of this runner's [client](TaskRunner::client), like
     /// [`ClientBuilder::wait_for_replicas`](super::ClientBuilder::wait_for_replicas).
     ///
-    /// Defaults to 0: the primary's acknowledgement is enough.
+    /// Defaults to 0.
     pub fn wait_for_replicas(mut self, replicas: u32) -> Self {
         self.settings.wait_for_replicas = replicas;
         self

@@ -10,7 +10,7 @@ use super::attempt::{
     is_wrong_node, precedes_close,
 };
 use super::changes::ChangeGuard;
-use super::request::Pipeline;
+use super::request::{Pipeline, Wait};
 use super::size_limit::{self, LOWEST_LIMIT};
 use crate::base::{Instant, log};
 use crate::redis::connect::lookup::Lookups;
@@ -289,16 +289,18 @@ impl Connection {
         let mut wait_reply = None;
         let mut is_reusable = wait.is_none();
         // If nothing was done, waiting for the reply to WAIT would take the time that another node needs.
-        if wait.is_some() && !results.iter().all(is_refused) {
-            let reply = self.receive_wait(&mut connected, deadline);
+        let is_done = !results.iter().all(is_refused);
+        if let Some(Wait { own_deadline, .. }) = wait.filter(|wait| is_done || wait.own_deadline.is_some()) {
+            let reply = self.receive_wait(&mut connected, own_deadline.unwrap_or(deadline));
             // The reply may still arrive. Or a failover has ended the wait, and the server is closing the connection.
             is_reusable = !reply.as_ref().is_err_and(|error| {
                 error.outcome() == Outcome::Unknown || error.code() == Some(ErrorCode::Unblocked)
             });
-            wait_reply = Some(reply);
+            wait_reply = is_done.then_some(reply);
         }
 
         if is_reusable && !route.is_asking {
+            let deadline = wait.and_then(|wait| wait.own_deadline).unwrap_or(deadline);
             is_reusable = connected.scripts.send_probe(&mut connected.stream, &request.key, deadline).is_ok();
         }
         let mut kept = None;

@@ -7,6 +7,7 @@ use redis::{Arg, Cmd};
 
 use super::digests::Digest;
 use super::size_limit::LOWEST_LIMIT;
+use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::cluster::slot;
 
 /// Lets a node that is receiving a slot execute the next command.
@@ -44,8 +45,21 @@ pub(in crate::redis) struct Pipeline<'a> {
     pub(in crate::redis) request: &'a Request,
     /// The positions of the commands that are still to be executed.
     pub(in crate::redis) pending: &'a [usize],
-    /// Redis' `WAIT`, which is sent behind them.
-    pub(in crate::redis) wait: Option<&'a Cmd>,
+    pub(in crate::redis) wait: Option<Wait<'a>>,
+}
+
+/// A command that is sent behind a request, to whichever server executes that: Redis' `WAIT`, or `INFO` about the replicas.
+#[derive(Clone, Copy)]
+pub(crate) struct Wait<'a> {
+    pub(crate) command: &'a Cmd,
+    /// For a command that takes little time. Its reply is then always read, so that the connection can be kept.
+    pub(crate) own_deadline: Option<&'a Deadline>,
+}
+
+impl<'a> From<&'a Cmd> for Wait<'a> {
+    fn from(command: &'a Cmd) -> Self {
+        Self { command, own_deadline: None }
+    }
 }
 
 /// A pipeline as it is sent over one connection.
@@ -135,6 +149,11 @@ impl Request {
         Self { packed_depth: Some(depth), ..self }
     }
 
+    #[cfg(feature = "runner")]
+    pub(crate) fn key(&self) -> &str {
+        &self.key
+    }
+
     pub(crate) fn slot(&self) -> u16 {
         slot(self.key.as_bytes())
     }
@@ -207,7 +226,7 @@ impl<'a> Pipeline<'a> {
             request.write_command(*position, digest, &mut bytes);
         }
         if let Some(wait) = wait {
-            wait.write_packed_command(&mut bytes);
+            wait.command.write_packed_command(&mut bytes);
         }
         PackedPipeline { bytes: bytes.into(), starts }
     }

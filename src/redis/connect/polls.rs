@@ -277,6 +277,8 @@ impl Handshake<'_> {
             reply => host_and_port(&reply)
                 .map(|server| Vote {
                     run_id: run_id(&details, &server),
+                    is_failing_over: describes(&details, &server)
+                        && field(&details, "flags").is_some_and(|it| it.contains("failover_in_progress")),
                     server,
                     epoch: epoch.unwrap_or_default(),
                     replicas,
@@ -286,10 +288,15 @@ impl Handshake<'_> {
     }
 }
 
-/// The id of this server's process, from the reply to `SENTINEL MASTER`. During a failover, that still describes the old primary.
+/// The id of this server's process, from the reply to `SENTINEL MASTER`.
 fn run_id(details: &Value, server: &Address) -> Option<String> {
-    let described = Address::parse(field(details, "ip")?, field(details, "port")?)?;
-    field(details, "runid").filter(|id| !id.is_empty() && described == *server).map(str::to_owned)
+    field(details, "runid").filter(|id| !id.is_empty() && describes(details, server)).map(str::to_owned)
+}
+
+/// Whether the reply to `SENTINEL MASTER` is about this server. Until a failover has ended, it describes the old primary.
+fn describes(details: &Value, server: &Address) -> bool {
+    let address = field(details, "ip").zip(field(details, "port"));
+    address.and_then(|(host, port)| Address::parse(host, port)).as_ref() == Some(server)
 }
 
 fn host_and_port(reply: &Value) -> Option<Address> {

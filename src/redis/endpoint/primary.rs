@@ -113,7 +113,7 @@ mod tests {
     fn a_connection_is_closed_when_a_vote_makes_another_server_more_credible() {
         let server = |host: &str| Address::Tcp { host: host.to_owned(), port: 1 };
         let named = |(host, epoch)| PollResult::Named {
-            vote: Vote { server: server(host), epoch, run_id: None, replicas: None },
+            vote: Vote { server: server(host), epoch, run_id: None, replicas: None, is_failing_over: false },
             is_same_connection: true,
         };
         // The votes when a connection to "a" opens, after "x" has failed. Then which Sentinel is asked, and its vote.

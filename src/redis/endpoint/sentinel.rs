@@ -332,6 +332,27 @@ impl Sentinels {
     }
 }
 
+/// For a write that waits for replicas.
+#[cfg(feature = "runner")]
+impl Sentinels {
+    /// If a Sentinel is replacing this server, how many replicas it lists.
+    pub(in crate::redis) fn replicas_in_failover(&self, server: &Address) -> Option<u32> {
+        /// A Sentinel may die in the middle of a failover.
+        const NEWS_LASTS: Duration = Duration::from_secs(2);
+
+        let answers = self.answers();
+        let failovers = answers.namings.iter().flatten().filter(|Naming { vote, asked_at }| {
+            vote.is_failing_over && vote.server == *server && asked_at.elapsed() < NEWS_LASTS
+        });
+        failovers.filter_map(|naming| naming.vote.replicas).max()
+    }
+
+    /// Whether another server ranks higher than this one.
+    pub(in crate::redis) fn have_left(&self, server: &Address) -> bool {
+        !self.answers().choice.votes().better_than(server).is_empty()
+    }
+}
+
 /// For people.
 impl Sentinels {
     /// A message for each absent Sentinel, one if that is most of them, and one if they disagree.

@@ -153,8 +153,8 @@ impl<'a> Case<'a> {
             return describe(&connection.call_again(&mut route, &request, &deadline).expect("it is kept"));
         }
         if self.has("halves") {
-            let sent = connection.begin(&request, &deadline);
-            return describe(&connection.finish(&request, sent, &deadline).replies);
+            let sent = connection.begin(&request, None, &deadline);
+            return describe(&connection.finish(&request, None, sent, &deadline).replies);
         }
         let wait = self.has("wait").then(|| cmd("WAIT"));
         let Response { mut replies, wait, mut route, is_outdated } =

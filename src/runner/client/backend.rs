@@ -228,7 +228,7 @@ impl Backend {
         self.server()?.with_session(body)
     }
 
-    fn server(&self) -> Result<&RedisQueue, Error> {
+    pub(super) fn server(&self) -> Result<&RedisQueue, Error> {
         match &self.0 {
             Storage::Redis(redis) => Ok(redis),
             Storage::Test { .. } => Err(Error::options(

@@ -93,7 +93,7 @@ impl Client {
     /// Adds their ids to `removed`, even if it then fails. It finishes no batch, so the caller can cancel the rest in order.
     #[cfg(feature = "cli")]
     pub(crate) fn remove_waiting(&self, ids: &[String], removed: &mut BTreeSet<String>) -> Result<(), Error> {
-        self.with_session(|session| session.cancellations().remove_waiting(ids, removed))
+        self.order(|session| session.cancellations().remove_waiting(ids, removed))
     }
 
     /// Looks without a scan. A lookup needs more permissions than a cancellation, so its failure is no error.

@@ -51,7 +51,7 @@ impl Client {
     ///
     /// See [`failing`](Self::failing).
     pub fn retry_now(&self, task: Option<&str>) -> Result<u64, Error> {
-        self.with_session(|session| session.retries().make_due(task))
+        self.order(|session| session.retries().make_due(task))
     }
 
     /// Ends the backoff of the one failing task with this **id**. For many tasks, use [`retry_now`](Self::retry_now), and for a
@@ -67,7 +67,7 @@ impl Client {
     ///
     /// See [`failing`](Self::failing).
     pub fn retry_task(&self, id: &str) -> Result<bool, Error> {
-        self.with_session(|session| session.retries().make_one_due(id))
+        self.order(|session| session.retries().make_one_due(id))
     }
 }
 
@@ -133,7 +133,7 @@ impl Client {
     /// See [`dead_letters`](Self::dead_letters).
     #[doc(alias = "redrive", alias = "replay")]
     pub fn requeue(&self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
-        self.with_session(|session| session.dead_letters().requeue(filter))
+        self.order(|session| session.dead_letters().requeue(filter))
     }
 
     /// Deletes the dead letters that the filter selects, and returns how many.
@@ -146,7 +146,7 @@ impl Client {
     ///
     /// See [`dead_letters`](Self::dead_letters).
     pub fn delete_dead_letters(&self, filter: &DeadLetterFilter) -> Result<u64, Error> {
-        self.with_session(|session| session.dead_letters().delete(filter))
+        self.order(|session| session.dead_letters().delete(filter))
     }
 
     /// Counts the dead letters that the filter selects, by the names of their tasks. Those whose message cannot be read

@@ -144,15 +144,16 @@ impl ClientBuilder {
         self
     }
 
-    /// Makes dispatching durable: it returns `Ok` only once this many replicas have the task. This covers single, bulk and
-    /// delayed dispatch, and setting or removing a [stored schedule](Client::set_schedule). It needs the `WAIT` command.
+    /// Demands that this many replicas have a task before its dispatch returns `Ok`. A dispatch always waits for the replicas
+    /// that are in sync, but otherwise goes on without one that has been missing for 3 s.
+    ///
+    /// This covers single, bulk and delayed dispatch, batches, and setting or removing a [stored schedule](Client::set_schedule).
     /// On a cluster, moving a schedule waits only for its new queue, and a repeated removal only for the client's queue.
     ///
-    /// If too few replicas confirm the task within most of the [call limit](Self::call_limit), the error is
-    /// [`Unknown`](ErrorKind::Unknown): the task will run unless a failover loses it. Any replica may be promoted, so only
-    /// waiting for all of them rules that out.
+    /// If too few replicas confirm the task within most of the [call limit](Self::call_limit), or the server refuses `WAIT`, the
+    /// error is [`Unknown`](ErrorKind::Unknown): the task will run unless a failover loses it.
     ///
-    /// Defaults to 0: the primary's acknowledgement is enough.
+    /// Defaults to 0.
     pub fn wait_for_replicas(mut self, replicas: u32) -> Self {
         self.settings.wait_for_replicas = replicas;
         self
@@ -391,6 +392,14 @@ impl Client {
         body: impl FnOnce(&mut Session<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.backend().with_session(body)
+    }
+
+    /// Like [`with_session`](Self::with_session), for an order: each of its calls waits for the replicas.
+    pub(super) fn order<T>(
+        &self,
+        body: impl FnOnce(&mut Session<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.backend().server()?.order(body)
     }
 }
 

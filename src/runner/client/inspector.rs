@@ -143,7 +143,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists). It is safe to repeat.
     pub fn pause(&self, queue: &str) -> Result<bool, Error> {
-        self.with_queue(queue, |queue| {
+        self.order(queue, |queue| {
             // So that it is listed even if nothing has used it yet.
             let limit = queue.session.call_limit();
             queue.session.registry().register(limit)?;
@@ -157,7 +157,7 @@ impl Inspector {
     ///
     /// Those of [`group_exists`](Self::group_exists). It is safe to repeat.
     pub fn resume(&self, queue: &str) -> Result<bool, Error> {
-        self.with_queue(queue, |queue| queue.session.consumer_group().set_paused(false))
+        self.order(queue, |queue| queue.session.consumer_group().set_paused(false))
     }
 
     /// Deletes the queue's tasks in these states, usually [`TaskState::QUEUED`], and releases their unique locks.
@@ -195,7 +195,7 @@ impl Inspector {
         if states.contains(&TaskState::Running) {
             return Err(Error::options("running tasks cannot be purged; cancel them instead"));
         }
-        self.with_queue(queue, |queue| queue.purge(states, &mut progress))
+        self.order(queue, |queue| queue.purge(states, &mut progress))
     }
 
     /// Moves the tasks that [limits](crate::guide::rate_limits) hold back into the queue. Use it if only Go
@@ -210,7 +210,7 @@ impl Inspector {
     /// Those of [`group_exists`](Self::group_exists); call it again for the remaining tasks. It is refused while a worker
     /// that has the limits runs, and for 3 s after that.
     pub fn admit_all(&self, queue: &str, mut progress: impl FnMut(u64)) -> Result<u64, Error> {
-        self.with_queue(queue, |queue| queue.session.limits().admit_all(&mut progress))
+        self.order(queue, |queue| queue.session.limits().admit_all(&mut progress))
     }
 
     /// Moves a queue's [stranded tasks](crate::guide::from_go#stranded-tasks) to where Go instances can see them, and returns
@@ -224,7 +224,7 @@ impl Inspector {
     ///
     /// Those of [`admit_all`](Self::admit_all); call it again for the remaining tasks.
     pub fn hand_over(&self, queue: &str) -> Result<u64, Error> {
-        self.with_queue(queue, |queue| queue.hand_over())
+        self.order(queue, |queue| queue.hand_over())
     }
 
     /// The group's server and its name.
@@ -240,7 +240,7 @@ impl Inspector {
 
     /// Deletes what is left of the group's queues once they are empty.
     pub(crate) fn forget_group(&self) -> Result<(), Error> {
-        self.client.with_session(|session| session.inspection().forget_group())
+        self.client.order(|session| session.inspection().forget_group())
     }
 
     pub(super) fn with_queue<T>(
@@ -249,5 +249,14 @@ impl Inspector {
         body: impl FnOnce(&mut InspectedQueue<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.client.with_session(|session| session.inspection().with_queue(&Queue::named(name), body))
+    }
+
+    /// Like [`with_queue`](Self::with_queue), but each call waits for the replicas.
+    pub(super) fn order<T>(
+        &self,
+        name: &str,
+        body: impl FnOnce(&mut InspectedQueue<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.client.order(|session| session.inspection().with_queue(&Queue::named(name), body))
     }
 }

@@ -41,7 +41,7 @@ impl Client {
             ));
         }
         let mut done = Migrated::default();
-        let migrated = self.with_session(|session| match session.migration() {
+        let migrated = self.order(|session| match session.migration() {
             Some(mut migration) => migration.migrate_all(&mut done),
             None => Ok(()),
         });

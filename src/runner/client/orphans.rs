@@ -48,7 +48,7 @@ impl GroupOrphans {
         let inspector = client.inspector();
         let mut deleted = 0;
         for queue in &self.queues {
-            deleted += inspector.with_queue(queue, |queue| queue.delete_orphans())?;
+            deleted += inspector.order(queue, |queue| queue.delete_orphans())?;
         }
 
         // A batch that has finished notifies the other queues through the outbox of its own.

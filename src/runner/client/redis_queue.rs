@@ -33,7 +33,7 @@ pub(super) struct RedisQueue {
 struct SharedByQueues {
     call_limit: Duration,
     max_connections: u32,
-    /// How many replicas must confirm a dispatch.
+    /// How many replicas must confirm a dispatch, even if fewer are in sync.
     replicas: u32,
     /// Ends all calls when the client's task runner stops.
     stop: Arc<StopSignal>,
@@ -147,11 +147,11 @@ impl RedisQueue {
     }
 
     pub(super) fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
-        self.with_session(|session| session.cancellations().cancel(id))
+        self.order(|session| session.cancellations().cancel(id))
     }
 
     pub(super) fn cancel_entry(&self, entry: &str) -> Result<bool, Error> {
-        self.with_session(|session| session.cancellations().cancel_entry(entry))
+        self.order(|session| session.cancellations().cancel_entry(entry))
     }
 
     pub(super) fn result(&self, id: &str) -> Result<Option<Completion<String>>, Error> {
@@ -174,7 +174,7 @@ impl RedisQueue {
     }
 
     pub(super) fn coalesce_members(&self, batch: &str, ids: &[String]) -> Result<(), Error> {
-        self.with_session(|session| session.coalescing().seal_members(batch, ids))
+        self.order(|session| session.coalescing().seal_members(batch, ids))
     }
 
     pub(super) fn set_schedule(&self, schedule: &DeclaredSchedule) -> Result<(), Error> {
@@ -186,7 +186,7 @@ impl RedisQueue {
     }
 
     pub(super) fn release_locks(&self, locks: &[UniqueLock]) -> Result<(), Error> {
-        self.with_session(|session| session.locks().release_requested(locks))
+        self.order(|session| session.locks().release_requested(locks))
     }
 
     /// The store, unless the client has been stopped.
@@ -204,6 +204,14 @@ impl RedisQueue {
         let store = self.store()?;
         let SharedByQueues { stop, call_limit, max_connections, .. } = &*self.shared;
         body(&mut store.session(&mut store.client_connection(stop, *call_limit, *max_connections)))
+    }
+
+    /// Like [`with_session`](Self::with_session), but each call waits for the replicas.
+    pub(super) fn order<T>(
+        &self,
+        body: impl FnOnce(&mut Session<'_>) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.with_session(|session| session.confirming(body))
     }
 
     /// The queue's store with the options that its runners have registered, if those can be read quickly.

@@ -278,12 +278,11 @@ impl Client {
     }
 
     fn set_paused(&self, name: &str, is_paused: bool) -> Result<(), Error> {
-        let mut presence = self.with_session(|session| session.schedules().set_paused(name, is_paused))?;
+        let mut presence = self.order(|session| session.schedules().set_paused(name, is_paused))?;
         if presence != SchedulePresence::Live
             && let Some((client, _)) = self.find_stored(name)?
         {
-            presence =
-                client.with_session(|session| session.schedules().set_stored_paused(name, is_paused))?;
+            presence = client.order(|session| session.schedules().set_stored_paused(name, is_paused))?;
         }
         if presence == SchedulePresence::Missing { Err(self.no_schedule(name)) } else { Ok(()) }
     }

@@ -3,6 +3,7 @@
 //! The *call limit* is the timeout of one call. A *generation* is a period in which the connections have reached the same
 //! server: a new one begins whenever that may have changed, as after a failover.
 
+mod confirming;
 pub(super) mod pool;
 mod sharing;
 
@@ -12,14 +13,14 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{io, iter};
 
-use redis::{Cmd, FromRedisValue, Value, cmd};
+use redis::{Cmd, FromRedisValue};
 
 use self::pool::{BorrowLimit, Borrower, ConnectionPool, Loan, WaitOutcome, stopping};
 use self::sharing::{CallBounds, MOST_BYTES, MOST_CALLS};
-use super::reply::{decode, unsigned};
-use crate::base::{Instant, millis, os};
+use super::reply::decode;
+use crate::base::{Instant, os};
 use crate::redis::{
-    CallError, Connection, Deadline, ErrorClass, Generation, Outcome, Reply, Request, Response, Usage, slot,
+    CallError, Connection, Deadline, Generation, REPLICA_WAIT, Reply, Request, Response, Usage, slot,
 };
 use crate::runner::threads::{StopSignal, map_in_parallel};
 
@@ -61,6 +62,9 @@ pub(crate) struct BoundedConnection {
     refused_since: Option<Instant>,
     /// Set while [`on_one_server`] runs.
     pinned: Option<Pinned>,
+    /// Whether every call [waits for the replicas](confirming).
+    confirms_all: bool,
+    time_for_replicas: Duration,
 }
 
 /// The state of [`on_one_server`].
@@ -128,6 +132,8 @@ impl BoundedConnection {
             deadline: Instant::NEVER,
             refused_since: None,
             pinned: None,
+            confirms_all: false,
+            time_for_replicas: Duration::ZERO,
         }
     }
 
@@ -155,7 +161,7 @@ impl BoundedConnection {
     /// The same pool and bounds, for another thread.
     fn another(&self) -> Self {
         let connection = Self::new(Arc::clone(&self.pool), self.borrow_limit, &self.stop, self.call_limit);
-        Self { deadline: self.deadline, ..connection }
+        Self { deadline: self.deadline, confirms_all: self.confirms_all, ..connection }
     }
 
     /// Whether the system has refused a descriptor for this long.
@@ -226,7 +232,11 @@ impl BoundedConnection {
         key: &str,
         command: &Cmd,
     ) -> Reply {
-        self.request_until(&Arc::clone(&self.stop), limit, &Request::one(key, command))
+        let request = Request::one(key, command);
+        if self.confirms_all {
+            return self.call_confirmed(limit, &request).swap_remove(0);
+        }
+        self.request_until(&Arc::clone(&self.stop), limit, &request)
     }
 
     /// Sends a request of one command.
@@ -285,9 +295,8 @@ impl BoundedConnection {
         let groups = self.pool.endpoint.group_by_server(requests);
         for positions in groups.iter().flat_map(|group| group.chunks(MOST_CALLS)) {
             let part = Vec::from_iter(positions.iter().map(|&position| &requests[position]));
-            let end = self.deadline.min(Instant::now() + self.call_limit);
-            let responses = match self.take_loan(&self.stop, end) {
-                Ok(loan) => self.send_together(loan, &part, end),
+            let responses = match self.take_loan(&self.stop, self.call_limit) {
+                Ok((loan, end)) => self.send_together(loan, &part, end),
                 Err(error) => part.iter().map(|_| Err(error.clone())).collect(),
             };
             for (&position, response) in positions.iter().zip(responses) {
@@ -297,59 +306,11 @@ impl BoundedConnection {
         replies
     }
 
-    /// Sends a request, runs `meanwhile` while the server works, and returns a reply for each command. The call limit does
-    /// not count the time of `meanwhile`, which is not run if no connection can be borrowed.
-    pub(in crate::runner::store) fn send_and(
-        &mut self,
-        request: &Request,
-        meanwhile: impl FnOnce(),
-    ) -> Vec<Reply> {
-        let stop = Arc::clone(&self.stop);
-        self.with_connection(&stop, self.call_limit, request, |connection, deadline| {
-            let sent = connection.begin(request, deadline);
-            let left = deadline.remaining().unwrap_or_default();
-            meanwhile();
-
-            let waker = connection.waker();
-            // The replies get the time that was left before `meanwhile`. If the task runner has stopped since, `stop` returns
-            // `None`, and a deadline that has already passed ends the call.
-            let deadline =
-                stop.deadline(left, &waker).unwrap_or_else(|| Deadline::new(Instant::now(), &waker).into());
-            connection.finish(request, sent, &deadline)
-        })
-    }
-
-    /// Sends writes, waits until this many replicas have them, and returns a reply for each write.
-    ///
-    /// One command may do several writes, so `split` turns the commands' replies into one for each write. If too few
-    /// replicas confirm, each becomes an error with an unknown outcome, except errors and nils (nothing was written).
-    pub(in crate::runner::store) fn send_durably(
-        &mut self,
-        request: &Request,
-        replicas: u32,
-        split: impl FnOnce(Vec<Reply>) -> Vec<Reply>,
-    ) -> Vec<Reply> {
-        let limit = self.call_limit;
-        // The reply to WAIT, if that is sent.
-        let mut confirmed = None;
-        let mut replies =
-            split(self.with_connection(&Arc::clone(&self.stop), limit, request, |connection, deadline| {
-                // WAIT gets 3/4 of the time, so that its count arrives before the call times out. 0 would wait for ever.
-                let timeout = || millis(deadline.remaining().unwrap_or_default() / 4 * 3).max(1);
-                let wait = (replicas > 0).then(|| cmd("WAIT").arg(replicas).arg(timeout()).take());
-                let mut response = connection.call_and_wait(request, wait.as_ref(), deadline);
-                confirmed = response.wait.take();
-                response
-            }));
-        if let Err(error) = check_replicas(confirmed, replicas) {
-            let written = replies.iter_mut().filter(|reply| !matches!(reply, Err(_) | Ok(Value::Nil)));
-            written.for_each(|reply| *reply = Err(error.clone()));
-        }
-        replies
-    }
-
     /// Sends a request within the call limit, and returns a reply for each command. It may [share](sharing) its round trip.
     fn call(&mut self, request: &Request) -> Vec<Reply> {
+        if self.confirms_all {
+            return self.call_confirmed(self.call_limit, request);
+        }
         // A client's calls have more connections to choose from, and on a cluster no call of a runner waits for one.
         let may_share = matches!(self.borrow_limit.borrower, Borrower::Runner)
             && !self.pool.is_cluster()
@@ -390,9 +351,12 @@ impl BoundedConnection {
         requests: &[&Request],
         end: Instant,
     ) -> Vec<Result<Response, CallError>> {
-        let send =
-            |connection: &mut Connection, deadline: &Deadline| connection.call_together(requests, deadline);
-        match self.use_loan(loan, &self.stop, end, requests, send) {
+        let send = |connection: &mut Connection, deadline: &Deadline| match self.confirms_all {
+            true => Self::call_and_confirm(connection, requests, end, deadline),
+            false => connection.call_together(requests, deadline),
+        };
+        let last = if self.confirms_all { self.last_confirmation() } else { end };
+        match self.use_loan(loan, &self.stop, last, requests, send) {
             Ok(responses) => responses.into_iter().map(Ok).collect(),
             Err(error) => requests.iter().map(|_| Err(error.clone())).collect(),
         }
@@ -410,17 +374,30 @@ impl BoundedConnection {
         if request.len() == 0 {
             return Vec::new();
         }
-        let end = self.deadline.min(Instant::now() + limit);
         let send = |connection: &mut Connection, deadline: &Deadline| [send(connection, deadline)];
-        let responses =
-            self.take_loan(stop, end).and_then(|loan| self.use_loan(loan, stop, end, &[request], send));
+        let responses = self
+            .take_loan(stop, limit)
+            .and_then(|(loan, end)| self.use_loan(loan, stop, end, &[request], send));
         self.accept(request, responses.map(|[response]| response))
     }
 
-    fn take_loan(&self, stop: &StopSignal, end: Instant) -> Result<Loan<'_>, CallError> {
-        match self.pool.lend(self.borrow_limit, stop, end, None)? {
+    /// Borrows a connection for a call with this time limit, and returns it with the end of that call.
+    ///
+    /// If a client's connections are all waiting for a replica, that time is added here too.
+    fn take_loan(&self, stop: &StopSignal, limit: Duration) -> Result<(Loan<'_>, Instant), CallError> {
+        let lend = |end| match self.pool.lend(self.borrow_limit, stop, end, None)? {
             WaitOutcome::Served(loan) => Ok(loan),
             WaitOutcome::Taken(_) => unreachable!("no call was offered"),
+        };
+        let began = Instant::now();
+        let end = self.deadline.min(began + limit);
+        let is_client = matches!(self.borrow_limit.borrower, Borrower::Client);
+        match lend(end) {
+            Err(_) if is_client && self.pool.endpoint.has_awaited_replicas_since(began) => {
+                let loan = lend(end + REPLICA_WAIT)?;
+                Ok((loan, end + began.elapsed()))
+            }
+            loan => Ok((loan?, end)),
         }
     }
 
@@ -470,17 +447,6 @@ impl BoundedConnection {
         }
         replies
     }
-}
-
-/// Fails with an unknown outcome unless the reply to WAIT counts `needed` replicas. No reply counts as 0 replicas.
-fn check_replicas(confirmed: Option<Reply>, needed: u32) -> Result<(), CallError> {
-    let cause = match confirmed.transpose().map(|count| count.as_ref().and_then(unsigned).unwrap_or(0)) {
-        Ok(count) if count >= needed.into() => return Ok(()),
-        Ok(count) => format!("{count} of {needed} replicas confirmed it in time"),
-        Err(error) => error.to_string(),
-    };
-    let message = format!("the primary has it, but a failover could lose it: {cause}");
-    Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, message))
 }
 
 /// Whether the process, or the system, has too many open files.

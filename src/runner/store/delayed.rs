@@ -45,7 +45,7 @@ pub(crate) struct DelayedStore<'a> {
 
 impl DelayedStore<'_> {
     /// Adds delayed tasks of one name. Returns for each its id and its draft, or why it was not added. A task counts as added
-    /// once this many `replicas` have it. The tasks are sent in parts of a bounded size.
+    /// once the replicas have it, at least this many. The tasks are sent in parts of a bounded size.
     pub(crate) fn dispatch(
         &mut self,
         replicas: u32,

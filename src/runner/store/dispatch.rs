@@ -45,7 +45,7 @@ pub(crate) struct DispatchStore<'a> {
 
 impl DispatchStore<'_> {
     /// Adds tasks of one name and with the same headers, and returns for each its id or why it was not added. A task
-    /// counts as added once this many `replicas` have it.
+    /// counts as added once the replicas have it: at least this many.
     pub(crate) fn send(
         &mut self,
         replicas: u32,

@@ -25,6 +25,20 @@ impl QueueStore {
 }
 
 impl Session<'_> {
+    /// Runs `body` so that each of its calls succeeds only once the replicas have its writes.
+    pub(crate) fn confirming<T>(&mut self, body: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.connection.set_confirming(true);
+        let result = body(self);
+        self.connection.set_confirming(before);
+        result
+    }
+
+    /// Runs `body`, which adds a copy of something that is deleted next. On a cluster, the two can be on nodes that fail over
+    /// separately, so the copy has to reach its replicas first.
+    pub(super) fn moving<T>(&mut self, body: impl FnOnce(&mut Self) -> T) -> T {
+        if self.keys.is_cluster { self.confirming(body) } else { body(self) }
+    }
+
     /// Another queue on the same connection.
     pub(crate) fn for_queue<'b>(&'b mut self, store: &'b QueueStore) -> Session<'b> {
         store.session(self.connection)
@@ -67,13 +81,12 @@ impl Session<'_> {
         self.connection.query(key, command)
     }
 
-    /// Sends a script, and waits until this many replicas have its writes.
+    /// Sends a script that may be repeated, and waits until the replicas have its writes: at least this many.
     pub(super) fn send_to_replicas(&mut self, key: &str, eval: &Cmd, replicas: u32) -> Reply {
-        if replicas == 0 {
-            return self.send(key, eval);
-        }
         // The request has one command, and so one reply.
-        self.connection.send_durably(&Request::one(key, eval), replicas, |replies| replies).swap_remove(0)
+        self.connection
+            .send_durably(&Request::one(key, eval), replicas, || (), |replies| replies)
+            .swap_remove(0)
     }
 
     /// Whether the key exists. An error names the key.

@@ -11,6 +11,7 @@ mod changing_pace;
 mod clients;
 mod cluster;
 mod coalescing;
+mod confirmed;
 mod crashes;
 mod dead_letters;
 mod deploys;

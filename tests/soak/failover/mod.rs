@@ -1,6 +1,7 @@
 //! Servers that fail over, are cut off from each other or lose data. There must be one leader again in time, and in
 //! strict mode never two.
 
+mod confirmed;
 mod data_loss;
 mod distant;
 mod haproxy;

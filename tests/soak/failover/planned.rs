@@ -84,7 +84,7 @@ pub(crate) fn wait_until_demotion_is_known(sentinel: &Server) {
 }
 
 #[test]
-fn planned_sentinel_failovers_keep_one_leader_and_lose_no_task_after_the_switch() {
+fn planned_sentinel_failovers_keep_one_leader_and_lose_no_task() {
     let servers = Sentinels::start();
     let url = servers.url();
     let mut candidates = Candidates::new("planned", Duration::from_secs(5), Duration::from_secs(6), None);
@@ -140,23 +140,15 @@ fn planned_sentinel_failovers_keep_one_leader_and_lose_no_task_after_the_switch(
     let lost =
         |tasks: &[Stamp]| tasks.iter().filter(|it| !ran.contains(it)).map(|it| it.1).collect::<Vec<_>>();
     assert!(!plain.is_empty() && !durable.is_empty());
-    assert_eq!(lost(&durable), [0; 0], "durable tasks were lost");
+    assert_eq!([lost(&plain), lost(&durable)], [[0; 0]; 2], "tasks were lost");
     let is_in_time =
         |it: &Switch, at| at <= it.announced || candidates.stalls.time_without(it.announced, at) <= BOUND;
-    for at in lost(&plain) {
-        assert!(
-            switches.iter().any(|it| it.ordered <= at && is_in_time(it, at)),
-            "the task of {at} was lost"
-        );
-    }
     let times = |of: fn(&Switch) -> u64| figures(&switches.iter().map(of).collect::<Vec<_>>());
     eprintln!(
-        "planned failovers: announced after {}; the old primary left {} later; {terms} terms; lost {} of {} plain tasks and 0 of {} durable ones",
+        "planned failovers: announced after {}; the old primary left {} later; {terms} terms; lost none of {} tasks",
         times(|it| it.announced - it.ordered),
         times(|it| it.left - it.announced),
-        lost(&plain).len(),
-        plain.len(),
-        durable.len(),
+        plain.len() + durable.len(),
     );
     assert!(switches.iter().all(|it| is_in_time(it, it.left)));
 }

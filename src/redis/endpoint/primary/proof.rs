@@ -65,7 +65,13 @@ mod tests {
         let named = |host: &str, millis, replicas| {
             let run_id = Some(host[..1].to_owned());
             Some(Naming {
-                vote: Vote { server: server(host), epoch: 0, run_id, replicas: Some(replicas) },
+                vote: Vote {
+                    server: server(host),
+                    epoch: 0,
+                    run_id,
+                    replicas: Some(replicas),
+                    is_failing_over: false,
+                },
                 asked_at: at(millis),
             })
         };

@@ -214,7 +214,13 @@ mod tests {
         let server = Address::Tcp { host: "redis".to_owned(), port: 1 };
         for (round_trip, expected) in [(1, Some(1250)), (100, Some(1000)), (150, None)] {
             let mut choice = PrimaryChoice::new(Votes::new(3));
-            let vote = Vote { server: server.clone(), epoch: 0, run_id: None, replicas: None };
+            let vote = Vote {
+                server: server.clone(),
+                epoch: 0,
+                run_id: None,
+                replicas: None,
+                is_failing_over: false,
+            };
             choice.record(0, PollResult::Named { vote, is_same_connection: false }, at(0));
             let mut search = PrimarySearch { is_first: true, ..PrimarySearch::new(at(0)) };
             search.connected(server.clone(), (), Duration::from_millis(round_trip), at(500));

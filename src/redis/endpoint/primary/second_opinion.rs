@@ -94,6 +94,7 @@ mod tests {
             epoch: 0,
             run_id: None,
             replicas: None,
+            is_failing_over: false,
         };
         let named = |port| PollResult::Named { vote: vote(port), is_same_connection: true };
         let now = Instant::from_millis(0);

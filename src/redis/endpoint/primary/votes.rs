@@ -23,6 +23,8 @@ pub(in crate::redis) struct Vote {
     pub(in crate::redis) run_id: Option<String>,
     /// How many replicas it lists, whether or not they are up. `None` if the ACL hides that.
     pub(in crate::redis) replicas: Option<u32>,
+    /// Whether this Sentinel has begun to replace the server. The others do not know of that.
+    pub(in crate::redis) is_failing_over: bool,
 }
 
 /// How one poll of a Sentinel has ended.
@@ -224,7 +226,7 @@ impl Votes {
     }
 
     /// The eligible servers that outrank this one.
-    pub(super) fn better_than(&self, server: &Address) -> Vec<Address> {
+    pub(in crate::redis) fn better_than(&self, server: &Address) -> Vec<Address> {
         let eligible = self.eligible();
         let rank = eligible.iter().find(|it| it.server == *server).map(PrimaryCandidate::rank);
         eligible.into_iter().filter(|other| Some(other.rank()) > rank).map(|other| other.server).collect()
@@ -383,7 +385,13 @@ mod tests {
         let second = |number: usize| Instant::from_millis(1000 * number as u64);
         let server = |port| Address::Tcp { host: "redis".to_owned(), port };
         let named = |port| PollResult::Named {
-            vote: Vote { server: server(port), epoch: port.into(), run_id: None, replicas: None },
+            vote: Vote {
+                server: server(port),
+                epoch: port.into(),
+                run_id: None,
+                replicas: None,
+                is_failing_over: false,
+            },
             is_same_connection: false,
         };
         // Sentinel N votes in second N, and only the last one names the old server. A tie needs no further lapse.
@@ -409,6 +417,7 @@ mod tests {
         for (sentinel, port) in [1, 2, 2].into_iter().enumerate() {
             let vote = Vote {
                 replicas: None,
+                is_failing_over: false,
                 server: Address::Tcp { host: "redis".to_owned(), port },
                 epoch: port.into(),
                 run_id: None,

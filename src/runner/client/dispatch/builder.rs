@@ -105,7 +105,7 @@ impl<'a, T> Dispatch<'a, T> {
     /// Payloads are compared as JSON, whatever the order of a map. One with a timestamp or a `HashSet` may not equal
     /// its repeat, and one whose fields are not in alphabetical order takes two keys in Redis.
     ///
-    /// With `wait_for_replicas`, a repeat returns `Ok` only once the replicas have the first task.
+    /// A repeat returns `Ok` only once the replicas have the first task.
     ///
     /// # Examples
     ///

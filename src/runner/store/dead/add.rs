@@ -243,7 +243,8 @@ impl DeadLetterStore<'_> {
             return Ok(());
         }
 
-        let reply = self.session.send(&keys.dead_letters, &request.copy_command(keys))?;
+        let copy = request.copy_command(keys);
+        let reply = self.session.moving(|session| session.send(&keys.dead_letters, &copy))?;
         let id = text(&reply).unwrap_or_default().to_owned();
         self.session.indexes().add_letter(request.entry.task_id(), &id);
         request.letter.progress = LetterProgress::Copied(Some(id));

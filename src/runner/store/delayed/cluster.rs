@@ -178,7 +178,8 @@ impl DelayedStore<'_> {
         for position in &positions {
             append_entry(&mut add, &moves[*position], named.get(position));
         }
-        let reply = fence.send(&mut self.session, target, &add, || moving(keys, moves))?;
+        let reply =
+            self.session.moving(|session| fence.send(session, target, &add, || moving(keys, moves)))?;
 
         let failed = |error| Error::call(moving(keys, moves), error);
         // One reply for each entry that was sent: its new id, or the server's refusal.

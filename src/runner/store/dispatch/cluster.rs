@@ -130,10 +130,12 @@ impl UniqueDispatch<'_> {
         let placeholder = [()];
         let per_command = 1;
         let is_repeatable = |(): ()| true;
+        let waited_before = self.session.connection.time_for_replicas();
         let mut replies = self.session.connection.until(end, |connection| {
             let mut sender = PartSender::new(connection, self.replicas, &keys.stream);
             sender.send_repeating(&placeholder, per_command, is_repeatable, script)
         });
+        self.deadline = self.deadline + (self.session.connection.time_for_replicas() - waited_before);
         match replies.swap_remove(0) {
             Ok(Value::Nil) => None,
             reply => Some(reply),

@@ -2,11 +2,15 @@
 -- KEYS: stream, the idempotency keys, both keys of each lock.
 -- ARGV: a seed for ids, the number of idempotency keys, and their window in ms; then their headers (empty if none), and for
 -- each task its message, its lock's value (empty if none), and for how many ms that lasts.
--- Returns each task's id, or nil for a duplicate. If the server refuses any, it refuses the first, and its error is the reply.
+-- Returns each task's id, `SURVIVED`, or nil for a duplicate.
+-- If the server refuses any, it refuses the first, and its error is the reply.
 --#include "../includes/append.lua"
 --#include "../includes/lists.lua"
 --#include "../locks/rules.lua"
 --#include "idempotency.lua"
+
+-- The reply for a task that finds its own lock: it was sent again after a failover, which has kept it.
+local SURVIVED = {ok = 'SURVIVED'}
 
 local queue = {stream = KEYS[1], seed = ARGV[1]}
 local sent_count, window, headers, values = tonumber(ARGV[2]), ARGV[3], ARGV[4], slice(ARGV, 5)
@@ -17,8 +21,11 @@ local ids, fields = {}, headers ~= '' and {'headers', headers} or {}
 for i = 1, math.floor(#values / 3) do
   local shared_lock, scoped_lock, message, value, lasts = lock_keys[2 * i - 1], lock_keys[2 * i], unpack(values, 3 * i - 2, 3 * i)
   ids[i] = idempotency.first_id(i)
-  local lock = not ids[i] and value ~= '' and choose_lock(shared_lock, scoped_lock, value)
-  if lock and redis.call('SET', lock, value, 'NX', 'PX', lasts) or not ids[i] and value == '' then
+  local lock, is_own
+  if not ids[i] and value ~= '' then lock, is_own = choose_lock(shared_lock, scoped_lock, value) end
+  if lock and is_own then
+    ids[i] = SURVIVED
+  elseif lock and redis.call('SET', lock, value, 'NX', 'PX', lasts) or not ids[i] and value == '' then
     ids[i] = try_append(queue, next_id(queue), 'payload', lock == scoped_lock and with_lock(message, lock) or message, unpack(fields))
     if ids[i].err then
       -- No task was added, so none would release the lock.

@@ -51,7 +51,7 @@ impl<T, I: Iterator<Item = Result<T, Error>>> PartSplitter<T, I> {
 /// Sends tasks of one name to one key.
 pub(crate) struct PartSender<'a> {
     connection: &'a mut BoundedConnection,
-    /// A task counts as added once this many replicas have it.
+    /// How many replicas must have a task, even if fewer are in sync.
     replicas: u32,
     key: &'a str,
     /// Prepares the next part while the server works. It is safe to call again.
@@ -120,13 +120,6 @@ impl<'a> PartSender<'a> {
         per_command: usize,
         mut command: impl FnMut(&[T]) -> Cmd,
     ) -> Vec<Reply> {
-        let is_one_command = (1..=per_command).contains(&tasks.len());
-        // The usual small dispatch needs neither a pipeline nor a WAIT.
-        if is_one_command && self.replicas == 0 {
-            let reply = self.connection.send(self.key, &command(tasks));
-            return split_reply(reply, tasks.len());
-        }
-
         let mut request = Request::about(self.key);
         for chunk in tasks.chunks(per_command) {
             request.add(&command(chunk));
@@ -137,17 +130,12 @@ impl<'a> PartSender<'a> {
             let by_command = replies.into_iter().zip(tasks.chunks(per_command));
             by_command.flat_map(|(reply, chunk)| split_reply(reply, chunk.len())).collect()
         };
-        if self.replicas > 0 {
-            return self.connection.send_durably(&request, self.replicas, split_replies);
-        }
-
-        // The closure runs once the request is written, before the replies are read.
-        let replies = self.connection.send_and(&request, || {
+        let meanwhile = || {
             if let Some(meanwhile) = &mut self.meanwhile {
                 meanwhile();
             }
-        });
-        split_replies(replies)
+        };
+        self.connection.send_durably(&request, self.replicas, meanwhile, split_replies)
     }
 
     /// Like [`send`](Self::send), but sends a repeatable task again while its outcome is unknown, for two call

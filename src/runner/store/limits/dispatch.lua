@@ -3,12 +3,15 @@
 -- ARGV: a seed for ids, the number of idempotency keys, and their window in ms; then a MessagePack list with, for each
 -- task, a list of its fields (the message first), its lane list, and if it is unique, the value of its lock and for how
 -- many ms that lasts.
--- Returns each task's id, or nil if its lock is held.
+-- Returns each task's id, `SURVIVED`, or nil if another task holds its lock.
 --#include "../dispatch/idempotency.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
 --#include "../locks/rules.lua"
 --#include "rules.lua"
+
+-- The reply for a task that finds its own lock: it was sent again after a failover, which has kept it.
+local SURVIVED = {ok = 'SURVIVED'}
 
 local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
@@ -33,7 +36,7 @@ for i, task in ipairs(tasks) do
     if lock and not next(locks) then redis.call('SET', lock, value, 'XX', 'PX', lasts) end
     if lock then locks[scoped_lock] = {lock, value, 'PX', lasts} end
   else
-    ids[i] = first_id
+    ids[i] = first_id or lock and SURVIVED or false
   end
 end
 limits.commit()

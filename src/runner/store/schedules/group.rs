@@ -1,7 +1,7 @@
 //! Setting, finding and removing a schedule by its name, which is unique among all queues of a group.
 //!
 //! The task chooses a schedule's queue, so a caller that has only the name cannot know it.
-//! A change succeeds once the given number of `replicas` have it.
+//! A change succeeds once the replicas have it, of which there must be at least `replicas`.
 
 use std::sync::Arc;
 use std::time::Duration;

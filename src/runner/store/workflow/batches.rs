@@ -65,7 +65,7 @@ pub(crate) struct BatchStore<'a> {
 }
 
 impl BatchStore<'_> {
-    /// Applies a change to batch `id`, and waits until this many `replicas` have it. Returns `Some(true)` if it was applied,
+    /// Applies a change to batch `id`, and waits for the replicas, at least this many. Returns `Some(true)` if it was applied,
     /// `Some(false)` if the batch had already finished, and `None` if there is no such batch.
     pub(crate) fn change(
         &mut self,
@@ -111,7 +111,7 @@ impl BatchStore<'_> {
     }
 
     /// Ends a batch that the server may have opened although the call has failed. Nobody has its handle, so nobody else
-    /// would. It has no members, so no other queue needs to know, and it is not worth another wait for replicas.
+    /// would. It has no members, so no other queue needs to know, and no replica is demanded for it.
     fn abandon_unopened(&mut self, id: &str) {
         if let Err(error) = self.send(0, id, &BatchChange::Abandon(Some(0)), &[]) {
             log::warn!(

@@ -100,8 +100,8 @@ impl OutboxStore<'_> {
             }
         }
 
-        for (position, mut replies) in positions.into_iter().zip(self.session.connection.send_each(&requests))
-        {
+        let replies = self.session.moving(|session| session.connection.send_each(&requests));
+        for (position, mut replies) in positions.into_iter().zip(replies) {
             let reply = replies.swap_remove(0);
             // Only a script that has taken locks replies with a list.
             if let Ok(Value::Array(duplicates)) = &reply {
@@ -266,7 +266,7 @@ impl Recipient<'_> {
     /// Runs the script for one message, and returns its reply.
     fn apply(&mut self, message: &OutboxMessage, lock: &LockOutcome) -> Result<Value, CallError> {
         let eval = self.command(&[message], lock);
-        self.session.send(&self.session.keys.stream, &eval)
+        self.session.moving(|session| session.send(&session.keys.stream, &eval))
     }
 
     fn command(&self, messages: &[&OutboxMessage], lock: &LockOutcome) -> Cmd {

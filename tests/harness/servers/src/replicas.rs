@@ -39,6 +39,11 @@ impl Replicas {
         self.replicas[index].0.hold();
     }
 
+    /// Delays what the replica gets from its master.
+    pub fn lag(&self, index: usize, delay: Duration) {
+        self.replicas[index].0.delay_replies(delay);
+    }
+
     /// Reconnects the two. What was held arrives first.
     pub fn heal(&self, index: usize) {
         self.replicas[index].0.pass();

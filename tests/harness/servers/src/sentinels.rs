@@ -1,4 +1,4 @@
-//! One master with two replicas, and the sentinels that watch it.
+//! One master with replicas, by default two, and the sentinels that watch it.
 
 use super::replicas::{ARGS, is_followed, ok, replication, wait_for_replicas};
 use super::{CAP, Proxy, Server, eventually};
@@ -6,14 +6,12 @@ use super::{CAP, Proxy, Server, eventually};
 /// The name under which the sentinels know the master.
 pub const MASTER: &str = "mymaster";
 
-const SERVERS: usize = 3;
-
 /// The servers and their sentinels.
 pub struct Sentinels {
     servers: Vec<Server>,
     sentinels: Vec<Server>,
     /// The servers that cannot answer: killed or frozen.
-    away: [bool; SERVERS],
+    away: Vec<bool>,
 }
 
 impl Sentinels {
@@ -25,12 +23,17 @@ impl Sentinels {
     /// Starts all of them, and waits until the sentinels know everybody. A master counts as down after 1.5 s without
     /// an answer, because sentinels on a busy machine may learn of a promotion only after a second.
     pub fn with(sentinels: usize) -> Self {
-        let servers: Vec<_> = (0..SERVERS).map(|_| Server::with(&ARGS)).collect();
+        Self::with_replicas(sentinels, 2)
+    }
+
+    /// Like [`with`](Self::with), for another number of replicas.
+    pub fn with_replicas(sentinels: usize, replicas: usize) -> Self {
+        let servers: Vec<_> = (0..=replicas).map(|_| Server::with(&ARGS)).collect();
         let port = servers[0].port().to_string();
         servers[1..].iter().for_each(|replica| ok(replica, &["REPLICAOF", "127.0.0.1", &port]));
-        let mut it = Self { servers, sentinels: Vec::new(), away: [false; SERVERS] };
+        let mut it = Self { servers, sentinels: Vec::new(), away: vec![false; replicas + 1] };
         // A sentinel looks for new replicas only every ten seconds, so they must exist when it starts.
-        wait_for_replicas(&it.servers[0], 2);
+        wait_for_replicas(&it.servers[0], replicas);
         let lines = format!(
             "sentinel monitor {MASTER} 127.0.0.1 {port} 2\n\
              sentinel down-after-milliseconds {MASTER} 1500\n\
@@ -88,16 +91,17 @@ impl Sentinels {
         self.away[index] = false;
     }
 
-    /// Waits until all of them run: every sentinel knows the others and names the same master, which has two replicas
+    /// Waits until all of them run: every sentinel knows the others and names the same master, which has all replicas
     /// in sync. A master that comes back becomes a replica only after ten seconds.
     #[track_caller]
     pub fn wait_until_whole(&self) {
-        assert_eq!(self.away, [false; SERVERS], "a server is away");
+        assert!(!self.away.contains(&true), "a server is away");
+        let replicas = self.servers.len() - 1;
         eventually(CAP, || {
             let master = &self.servers[self.master()];
             let known: Vec<_> = self.sentinels.iter().map(state).collect();
-            let whole = known.iter().all(|it| *it == ("master".to_owned(), 2, known.len() - 1));
-            if whole && is_followed(master, 2) { Ok(()) } else { Err((known, replication(master))) }
+            let whole = known.iter().all(|it| *it == ("master".to_owned(), replicas, known.len() - 1));
+            if whole && is_followed(master, replicas) { Ok(()) } else { Err((known, replication(master))) }
         });
     }
 }

@@ -1,0 +1,264 @@
+//! Confirming a write: waiting until the replicas have it. [`replicas`](crate::redis::endpoint::replicas) decides for how many.
+//!
+//! A *question* follows the write in its round trip: a brief `WAIT`, or `INFO` if the replicas have to be counted. There is
+//! none while a server is known to have no replica. Any further command uses the write's connection, since `WAIT` concerns that.
+
+use std::time::Duration;
+
+use redis::{Cmd, Value, cmd};
+
+use super::attempt::Reply;
+use super::connection::Connection;
+use super::request::Request;
+use super::{CallRoute, Response};
+use crate::base::{Instant, log, millis};
+use crate::redis::deadline::Deadline;
+use crate::redis::endpoint::replicas::{Progress, Step};
+use crate::redis::endpoint::server::Address;
+use crate::redis::endpoint::{Endpoint, Topology};
+use crate::redis::error::{CallError, ErrorClass, Outcome};
+use crate::redis::error_code::ErrorCode;
+
+/// The time limit of the first `WAIT`. Its reply is read even if the write was refused, so it must not take long.
+const BRIEF_WAIT: Duration = Duration::from_millis(100);
+
+/// Replicas that the user demands, whether or not they are in sync.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Demand {
+    pub(crate) replicas: u32,
+    /// The end of the call limit. They get most of the time until then.
+    pub(crate) until: Instant,
+}
+
+/// Why a write may be lost.
+#[derive(Clone, Debug)]
+pub(crate) struct Unconfirmed {
+    /// Its outcome is unknown.
+    pub(crate) error: CallError,
+    /// The Sentinels name another primary now, which probably lacks the write.
+    pub(crate) has_moved: bool,
+}
+
+impl Endpoint {
+    /// Whether a write may have been waiting for a replica at this time or later.
+    pub(crate) fn has_awaited_replicas_since(&self, time: Instant) -> bool {
+        self.replicas.were_awaited_since(time)
+    }
+}
+
+impl Connection {
+    /// The question to send behind this write.
+    pub(crate) fn question_for(&self, request: &Request, demanded: u32) -> Option<Cmd> {
+        let endpoint = &self.connector.endpoint;
+        let node = self.route_for(request).node;
+        let server = if endpoint.is_cluster() { &node } else { &self.last_server };
+        let counted = server.as_ref().and_then(|server| self.valid_count(server));
+        match counted.map(|counted| counted.max(demanded)) {
+            None => Some(info()),
+            Some(0) => None,
+            Some(replicas) => Some(wait(replicas, BRIEF_WAIT)),
+        }
+    }
+
+    /// Waits until the replicas have the writes of this response, whose call was the last one to its server.
+    pub(crate) fn confirm(
+        &mut self,
+        key: &str,
+        response: &mut Response,
+        demand: Demand,
+        deadline: &Deadline,
+    ) -> Result<(), Unconfirmed> {
+        let is_unwritten = |reply: &Reply| reply.as_ref().is_err_and(|it| it.outcome() != Outcome::Unknown);
+        let node = response.route.node().cloned();
+        let Some(server) = node.or_else(|| self.last_server.clone()) else { return Ok(()) };
+        if response.replies.iter().all(is_unwritten) {
+            return Ok(());
+        }
+
+        let mut write =
+            Write { connection: self, key, server: &server, route: &mut response.route, deadline };
+        write.confirm(response.wait.take(), demand).map_err(|cause| {
+            let message = format!("the primary has it, but a failover could lose it: {cause}");
+            let Topology::Sentinel(sentinels) = &self.connector.endpoint.topology else {
+                return Unconfirmed::new(message, false);
+            };
+            Unconfirmed::new(message, sentinels.have_left(&server))
+        })
+    }
+
+    /// Like [`confirm`](Self::confirm) for [calls that shared a round trip](Self::call_together). It asks each server once, and
+    /// puts any failure into the replies.
+    pub(crate) fn confirm_together(&mut self, key: &str, responses: &mut [Response], deadline: &Deadline) {
+        let mut results = Vec::<(Option<Address>, _)>::new();
+        for response in responses.iter_mut().filter(|it| it.replies.iter().any(Result::is_ok)) {
+            let node = response.route.node().cloned();
+            let known = results.iter().find(|(other, _)| node.is_some() && *other == node);
+            let demand = Demand { replicas: 0, until: Instant::NEVER };
+            let result = match known {
+                Some((_, result)) => Result::clone(result),
+                None => self.confirm(key, response, demand, deadline),
+            };
+            if let Err(Unconfirmed { error, .. }) = &result {
+                response.replies.iter_mut().filter(|it| it.is_ok()).for_each(|it| *it = Err(error.clone()));
+            }
+            results.push((node, result));
+        }
+    }
+
+    fn valid_count(&self, server: &Address) -> Option<u32> {
+        let counts = &self.connector.endpoint.replicas;
+        counts.with(server, |count| count.is_valid(Instant::now()).then_some(count.counted))
+    }
+}
+
+impl Unconfirmed {
+    fn new(message: String, has_moved: bool) -> Self {
+        Self { error: CallError::new(Outcome::Unknown, ErrorClass::Transient, message), has_moved }
+    }
+}
+
+impl CallRoute {
+    /// The node of a cluster that has answered, if its connection is kept.
+    fn node(&self) -> Option<&Address> {
+        self.kept.as_ref()?.node.as_ref()
+    }
+}
+
+/// A write that a server may have executed.
+struct Write<'a> {
+    connection: &'a mut Connection,
+    key: &'a str,
+    server: &'a Address,
+    route: &'a mut CallRoute,
+    deadline: &'a Deadline,
+}
+
+impl Write<'_> {
+    /// Takes the answer to the question, if one was asked. The error is the cause for a message.
+    fn confirm(&mut self, answer: Option<Reply>, demand: Demand) -> Result<(), String> {
+        let began = Instant::now();
+        let demand_limit =
+            (demand.until.saturating_duration_since(began) / 4 * 3).max(Duration::from_nanos(1));
+        let mut progress = Progress { demanded: demand.replicas, demand_limit, ..Progress::default() };
+        // If the question has failed, it is asked again below, provided that it is needed.
+        let mut failure = None;
+        match answer {
+            Some(Ok(Value::Int(count))) => progress.acknowledged = count as u32,
+            Some(Ok(info)) => self.count(&info)?,
+            Some(Err(error)) if error.outcome() == Outcome::Unknown => failure = Some(error),
+            _ => {}
+        }
+        progress.counted = match self.connection.valid_count(self.server) {
+            Some(counted) => counted,
+            None => self.count_now().map_err(|cause| failure.as_ref().map_or(cause, CallError::to_string))?,
+        };
+
+        loop {
+            if let Topology::Sentinel(sentinels) = &self.connection.connector.endpoint.topology {
+                progress.in_failover = sentinels.replicas_in_failover(self.server);
+            }
+            match progress.next_step() {
+                Step::Confirm => return Ok(()),
+                Step::Lower => break self.lower(progress.acknowledged),
+                Step::Fail { needed } => {
+                    return Err(format!(
+                        "{} of {needed} replicas confirmed it in time",
+                        progress.acknowledged
+                    ));
+                }
+                Step::Wait { replicas, time } => match self.wait(replicas, time) {
+                    Ok(count) => progress.acknowledged = progress.acknowledged.max(count),
+                    Err(error) if demand.replicas == 0 && is_unavailable(&error) => {
+                        break self.give_up(&error);
+                    }
+                    Err(error) if error.outcome() == Outcome::Refused => {
+                        return Err(format!("the server refused WAIT: {error}"));
+                    }
+                    Err(error) => return Err(failure.unwrap_or(error).to_string()),
+                },
+            }
+            progress.waited = began.elapsed();
+        }
+        Ok(())
+    }
+
+    /// Asks for the replicas, and returns how many count.
+    fn count_now(&mut self) -> Result<u32, String> {
+        match self.ask(&info()) {
+            Ok(info) => self.count(&info)?,
+            Err(error) if is_unavailable(&error) => self.give_up(&error),
+            Err(error) => return Err(error.to_string()),
+        }
+        Ok(self.connection.connector.endpoint.replicas.with(self.server, |count| count.counted))
+    }
+
+    /// Takes the reply to `INFO`.
+    fn count(&mut self, info: &Value) -> Result<(), String> {
+        let info = redis::from_redis_value_ref::<String>(info).unwrap_or_default();
+        if self.connection.connector.endpoint.replicas.with(self.server, |it| it.note(&info, Instant::now()))
+        {
+            return Ok(());
+        }
+        // It accepts writes all the same. A new connection looks for the primary.
+        self.connection.disconnect();
+        Err(format!("{} has become a replica", self.server))
+    }
+
+    /// Returns how many replicas have the write.
+    fn wait(&mut self, replicas: u32, time: Duration) -> Result<u32, CallError> {
+        let until = Some(Instant::now() + time);
+        let counts = &self.connection.connector.endpoint.replicas;
+        counts.with(self.server, |count| count.awaited_until = count.awaited_until.max(until));
+        match self.ask(&wait(replicas, time))? {
+            Value::Int(count) => Ok(count as u32),
+            _ => Err(self.connection.unexpected_reply()),
+        }
+    }
+
+    fn lower(&self, acknowledged: u32) {
+        let Self { connection, server, .. } = self;
+        if let Some(counted) =
+            connection.connector.endpoint.replicas.with(server, |it| it.lower(acknowledged))
+        {
+            log::warn!(
+                "only {acknowledged} of {counted} replicas of {server} have acknowledged a write in time; writes no longer \
+                 wait for the missing ones until those have caught up, so promoting one of them can lose tasks"
+            );
+        }
+    }
+
+    /// Lets writes go without confirmation, because the server refuses a command for that.
+    fn give_up(&self, refusal: &CallError) {
+        let counts = &self.connection.connector.endpoint.replicas;
+        counts.with(self.server, |count| count.note_refusal(Instant::now()));
+        if counts.refusal_warning.is_first() {
+            log::warn!(
+                "writes cannot wait for replicas, which needs INFO and WAIT, so a failover can lose the latest tasks: {refusal}"
+            );
+        }
+    }
+
+    fn ask(&mut self, command: &Cmd) -> Reply {
+        let replies = self.connection.call_again(self.route, &Request::one(self.key, command), self.deadline);
+        replies
+            .and_then(|mut it| it.pop())
+            .unwrap_or_else(|| Err(CallError::not_sent("the connection was closed")))
+    }
+}
+
+fn info() -> Cmd {
+    cmd("INFO").arg("replication").take()
+}
+
+/// A time limit of 0 would mean none.
+fn wait(replicas: u32, time: Duration) -> Cmd {
+    cmd("WAIT").arg(replicas).arg(millis(time).max(1)).take()
+}
+
+/// Whether the ACL forbids the command, or the server lacks it. Services word that in many ways, but use no code of their own.
+fn is_unavailable(error: &CallError) -> bool {
+    let is_demoted = error.to_string().contains("with replica instances");
+    error.outcome() == Outcome::Refused
+        && (error.class() == ErrorClass::Permanent
+            || (error.code() == Some(ErrorCode::Generic) && !is_demoted))
+}
