@@ -80,7 +80,7 @@ impl Instant {
     }
 
     /// The instant that [`as_nanos`](Self::as_nanos) came from.
-    pub(crate) fn from_nanos(nanos: u64) -> Self {
+    pub(crate) const fn from_nanos(nanos: u64) -> Self {
         if nanos == u64::MAX { Self::NEVER } else { Self(Duration::from_nanos(nanos)) }
     }
 

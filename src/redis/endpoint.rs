@@ -261,6 +261,11 @@ impl Endpoint {
         matches!(&self.topology, Topology::Sentinel(sentinels) if sentinels.hide_replicas())
     }
 
+    /// Whether the URL says that the server's data is disposable.
+    pub(crate) fn is_ephemeral(&self) -> bool {
+        self.server.is_ephemeral
+    }
+
     /// Whether keys are spread over several servers.
     pub(crate) fn is_cluster(&self) -> bool {
         matches!(self.topology, Topology::Cluster(_))

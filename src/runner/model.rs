@@ -79,7 +79,7 @@ pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use suspicion::{CrashRecord, SUSPECT_ROUND, first_gap};
 pub(crate) use task::ignored::list_setters;
 pub(crate) use task::stored::StoredTask;
-pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, default_backoff};
+pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, check_name_length, default_backoff};
 pub(crate) use time::{dispatched_at, due_time};
 pub(crate) use turns::Turns;
 pub(crate) use wait::{QueueLoad, WorkerShare, predict_together};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::error::Error;
-use super::model::{Autoscale, DEFAULT_HUNG_AFTER, Retention};
+use super::model::{Autoscale, DEFAULT_HUNG_AFTER, Retention, check_name_length};
 use crate::election::model::names::warn_if_odd;
 
 /// A queue's name and options. Use several queues to keep slow or bulk tasks from delaying urgent ones.
@@ -181,8 +181,8 @@ impl Queue {
     /// died. From 50 ms to a day, in whole milliseconds.
     ///
     /// Lower it with care in a rolling deploy: an instance whose delay is shorter than the others' heartbeat interval
-    /// reclaims tasks that are still running. An instance that was frozen for nearly the whole delay checks with Redis
-    /// before it starts a fetched task.
+    /// reclaims tasks that are still running. An instance that has not reached Redis for nine tenths of the delay
+    /// [asks its runs to end](crate::runner::Context::is_cancelled).
     ///
     /// Defaults to 30 s.
     ///
@@ -269,6 +269,7 @@ impl Queue {
             if text.is_empty() {
                 return Err(Error::options(format!("{what} is empty; name it")));
             }
+            check_name_length(what, text)?;
             if text.contains(char::is_control) {
                 return Err(Error::options(format!(
                     "{what} ({text:?}) has a control character; leave it out",
@@ -540,6 +541,7 @@ mod tests {
         Settings::default().check().expect("the defaults fit");
         Queue::new("", "q").check("g").expect_err("no prefix");
         Queue::default().check("").expect_err("no group");
+        Queue::named("q".repeat(1001)).check("g").expect_err("too long");
         for (group, prefix, queue) in [("g\n", "p", "q"), ("g", "\u{1b}p", "q"), ("g", "p", "q\u{7f}")] {
             let error = Queue::new(prefix, queue).check(group).expect_err("a control character").to_string();
             assert!(error.contains("has a control character"), "{error}");

@@ -177,17 +177,19 @@ fn for_each(
     })
 }
 
-/// A purge cannot spare later arrivals, so it is refused if they add more than a tenth to the confirmed count.
+/// Spares the tasks that have arrived since the confirmation was shown. Where it cannot, it is refused if the count has grown.
 fn purge_confirmed_tasks(source: &Source, link: &Link) -> Result<Notice, PageError> {
     let confirmed: u64 = link.require("count")?.parse().map_err(PageError::invalid)?;
     let (state, queue) = (purged_state(link)?, source.queue(link)?);
-    if queue.count(state).saturating_sub(confirmed) > confirmed / 10 {
+    let cutoff: u64 = link.require("cutoff")?.parse().map_err(PageError::invalid)?;
+    if !state.has_arrival_times() && queue.count(state) > confirmed {
         let now = counted(queue.count(state), "task");
         return Ok(Notice::warning(format!(
             "Nothing was deleted: the count has grown to {now}. Confirm again."
         )));
     }
-    let purged = queue.client.inspector().purge_and_report(&queue.stats.queue, &[state], drop)?;
+    let purged =
+        queue.client.inspector().purge_and_report(&queue.stats.queue, &[state], Some(cutoff), drop)?;
     let deleted = counted(purged.deleted, "task");
     if let Some(gap) = purged.gap() {
         return Ok(Notice::warning(format!("Deleted {deleted}. The purge is incomplete: {gap}.")));

@@ -255,10 +255,10 @@ fn wait(replicas: u32, time: Duration) -> Cmd {
     cmd("WAIT").arg(replicas).arg(millis(time).max(1)).take()
 }
 
-/// Whether the ACL forbids the command, or the server lacks it. Services word that in many ways, but use no code of their own.
+/// Whether the ACL forbids the command, or the server lacks it. Services word that in many ways.
 fn is_unavailable(error: &CallError) -> bool {
     let is_demoted = error.to_string().contains("with replica instances");
     error.outcome() == Outcome::Refused
         && (error.class() == ErrorClass::Permanent
-            || (error.code() == Some(ErrorCode::Generic) && !is_demoted))
+            || (matches!(error.code(), Some(ErrorCode::Generic | ErrorCode::Other)) && !is_demoted))
 }

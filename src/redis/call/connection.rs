@@ -131,7 +131,7 @@ impl Connection {
 
     /// Whether the URL says that the server's data is disposable.
     pub(crate) fn is_ephemeral(&self) -> bool {
-        self.connector.endpoint.server.is_ephemeral
+        self.connector.endpoint.is_ephemeral()
     }
 
     /// Whether the Sentinels have named the server of the last call as the primary since then. Waits for them

@@ -283,14 +283,13 @@ impl Context {
     /// See [the example above](Self#examples).
     pub fn sleep(&self, duration: Duration) -> Result<(), Error> {
         let end = Instant::now() + duration;
-        let end_or_deadline = self.run().deadline().map_or(end, |deadline| deadline.min(end));
         loop {
             self.check_for_handler()?;
             let now = Instant::now();
             if end <= now {
                 return Ok(());
             }
-            self.end_signal().recv_timeout(end_or_deadline.saturating_duration_since(now)).ok();
+            self.end_signal().recv_timeout(end.saturating_duration_since(now).min(self.time_left())).ok();
         }
     }
 
@@ -299,7 +298,8 @@ impl Context {
     /// - somebody has [cancelled](crate::runner::Client::cancel) it: then it is never tried again, whatever it returns;
     /// - its [timeout](crate::runner::Task::timeout) has ended: it is tried again, up to its retries;
     /// - the task runner is being stopped: another instance runs it at once, and no attempt is used;
-    /// - another instance has taken the task over. A process that wakes from a freeze may not know that yet.
+    /// - another instance has taken the task over, or soon may: no heartbeat has reached Redis for nine tenths of the
+    ///   [reclaim delay](crate::runner::Queue::reclaim_delay). That uses no attempt either.
     ///
     /// # Examples
     ///
@@ -330,7 +330,7 @@ impl Context {
     /// ```
     #[must_use]
     pub fn cancelled(&self) -> &Receiver<()> {
-        self.run().set_may_know_end();
+        self.run().set_may_know_end(true);
         self.end_signal()
     }
 
@@ -404,7 +404,7 @@ impl Context {
     /// Fails if the handler, which has just returned `Ok`, may have done so early because it was asked to end.
     pub(super) fn check_finished(&self) -> Result<(), Error> {
         // A cancelled task ends whatever it returns.
-        let may_be_unfinished = self.run().take_may_know_end() && self.entry.cancelled_at().is_none();
+        let may_be_unfinished = self.run().may_know_end() && self.entry.cancelled_at().is_none();
         let Some(end) = may_be_unfinished.then(|| self.check().err()).flatten() else { return Ok(()) };
         let advice = match end.kind() {
             ErrorKind::Overrun => "; to stop early and succeed, return before deadline()",
@@ -416,7 +416,7 @@ impl Context {
 
     /// Like [`check`](Self::check), and records that the handler knows of its end.
     fn check_for_handler(&self) -> Result<(), Error> {
-        self.check().inspect_err(|_| self.run().set_may_know_end())
+        self.check().inspect_err(|_| self.run().set_may_know_end(true))
     }
 
     /// The error says why the task should end, if it should.
@@ -427,6 +427,11 @@ impl Context {
         }
         if self.entry.batch.is_lost(self.entry.index) {
             return cancelled("this instance no longer holds the task");
+        }
+        if self.entry.is_cut_off() {
+            return cancelled(
+                "this instance has not reached Redis for so long that another may take the task over",
+            );
         }
         if self.run().deadline().is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Error::new(ErrorKind::Overrun, "the task's timeout has ended"));
@@ -460,7 +465,7 @@ impl CallOwner for Context {
     }
 
     fn time_left(&self) -> Duration {
-        self.run().deadline().map_or(Duration::MAX, Instant::time_left)
+        self.run().deadline().map_or(Duration::MAX, Instant::time_left).min(self.entry.time_held())
     }
 
     fn thread_refused(name: &str, error: std::io::Error) -> Error {

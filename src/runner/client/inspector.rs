@@ -182,7 +182,7 @@ impl Inspector {
     /// Those of [`group_exists`](Self::group_exists); call it again for the remaining tasks. [`TaskState::Running`] is
     /// refused before anything is deleted.
     pub fn purge(&self, queue: &str, states: &[TaskState], progress: impl FnMut(u64)) -> Result<u64, Error> {
-        self.purge_and_report(queue, states, progress).map(|purged| purged.deleted)
+        self.purge_and_report(queue, states, None, progress).map(|purged| purged.deleted)
     }
 
     /// Like [`purge`](Self::purge), and also says what it has missed.
@@ -190,12 +190,20 @@ impl Inspector {
         &self,
         queue: &str,
         states: &[TaskState],
+        cutoff: Option<u64>,
         mut progress: impl FnMut(u64),
     ) -> Result<Purged, Error> {
         if states.contains(&TaskState::Running) {
             return Err(Error::options("running tasks cannot be purged; cancel them instead"));
         }
-        self.order(queue, |queue| queue.purge(states, &mut progress))
+        self.order(queue, |queue| queue.purge(states, cutoff, &mut progress))
+    }
+
+    /// The cutoff with which a later purge spares the tasks that arrive from now on.
+    #[cfg(feature = "cli")]
+    pub(crate) fn purge_cutoff(&self, queue: &str) -> Result<u64, Error> {
+        let time = self.client.for_queue(queue)?.with_session(|session| Ok(session.server_millis()))?;
+        time.map_err(|error| Error::call(format!("read queue {queue:?}"), error))
     }
 
     /// Moves the tasks that [limits](crate::guide::rate_limits) hold back into the queue. Use it if only Go

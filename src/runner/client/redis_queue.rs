@@ -20,12 +20,17 @@ use crate::runner::threads::StopSignal;
 /// How often a client renews the registration of a queue while it dispatches to it.
 const REGISTER_EVERY: Duration = Duration::from_secs(10);
 
+/// How often it checks that the server evicts no task.
+const CHECK_EVICTION_EVERY: Duration = Duration::from_secs(60);
+
 /// One queue in Redis, as a client uses it.
 pub(super) struct RedisQueue {
     store: Arc<QueueStore>,
     shared: Arc<SharedByQueues>,
     /// When the queue was last registered.
     registered: Mutex<Option<Instant>>,
+    /// When the server was last found to evict no task.
+    eviction_checked: Mutex<Option<Instant>>,
     listener: PerProcess<Arc<EndListener>>,
 }
 
@@ -76,7 +81,13 @@ impl RedisQueue {
     }
 
     fn sharing(store: Arc<QueueStore>, shared: Arc<SharedByQueues>) -> Self {
-        Self { store, shared, registered: Mutex::default(), listener: PerProcess::default() }
+        Self {
+            store,
+            shared,
+            registered: Mutex::default(),
+            eviction_checked: Mutex::default(),
+            listener: PerProcess::default(),
+        }
     }
 
     pub(super) fn stream(&self) -> &str {
@@ -91,6 +102,9 @@ impl RedisQueue {
     ) -> Result<Vec<Result<String, Error>>, Error> {
         self.with_session(|session| {
             let began = Instant::now();
+            if let Err(error) = self.check_eviction(session) {
+                return Ok(tasks.map(|task| task.and(Err(error.clone()))).collect());
+            }
             // A task that this one replaces may have a result that only the runners know of.
             let served = if task.limits().coalesces() { self.served_store(session) } else { None };
             let store = served.as_ref().unwrap_or(session.store);
@@ -119,7 +133,9 @@ impl RedisQueue {
 
             let call_limit = self.shared.call_limit;
             let began = Instant::now();
-            let registry = self.registry(session, call_limit);
+            let registry = self
+                .check_eviction(session)
+                .and_then(|()| self.registry(session, call_limit.saturating_sub(began.elapsed())));
             // A dispatch with an idempotency key may repeat its call, and gets more time for that.
             let time_allowed = if dispatch.has_idempotency_key { 2 * call_limit } else { call_limit };
             let time_left = time_allowed.saturating_sub(began.elapsed());
@@ -164,6 +180,9 @@ impl RedisQueue {
 
     pub(super) fn change_batch(&self, id: &str, change: &BatchChange) -> Result<Option<bool>, Error> {
         self.with_session(|session| {
+            if matches!(change, BatchChange::Open(_)) {
+                self.check_eviction(session)?;
+            }
             let was_unfinished = session.batches().change(self.shared.replicas, id, change)?;
             if matches!(change, BatchChange::Open(_)) {
                 // If this fails, a runner that serves the queue registers it.
@@ -178,7 +197,10 @@ impl RedisQueue {
     }
 
     pub(super) fn set_schedule(&self, schedule: &DeclaredSchedule) -> Result<(), Error> {
-        self.with_session(|session| session.schedules().set_in_group(schedule, self.shared.replicas))
+        self.with_session(|session| {
+            self.check_eviction(session)?;
+            session.schedules().set_in_group(schedule, self.shared.replicas)
+        })
     }
 
     pub(super) fn remove_schedule(&self, name: &str) -> Result<bool, Error> {
@@ -212,6 +234,15 @@ impl RedisQueue {
         body: impl FnOnce(&mut Session<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         self.with_session(|session| session.confirming(body))
+    }
+
+    /// Fails if the server may evict what is sent next. One that has passed lately is not asked.
+    fn check_eviction(&self, session: &mut Session<'_>) -> Result<(), Error> {
+        if locked(&self.eviction_checked).is_none_or(|at| at.elapsed() >= CHECK_EVICTION_EVERY) {
+            session.check_eviction()?;
+            *locked(&self.eviction_checked) = Some(Instant::now());
+        }
+        Ok(())
     }
 
     /// The queue's store with the options that its runners have registered, if those can be read quickly.

@@ -75,7 +75,7 @@ pub enum Cancellation {
 pub(crate) enum FailureKind<'a> {
     /// The run failed. The next one may succeed, unless the error says otherwise.
     Failed(NextAttempt),
-    /// The run failed after a stop had asked it to end.
+    /// The run failed after a stop or an outage had asked it to end.
     Interrupted(NextAttempt),
     /// This instance does not know the task. `has_waited` is whether the entry has waited long enough for one that does.
     UnknownTask { name: &'a str, has_waited: bool },

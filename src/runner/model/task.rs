@@ -19,6 +19,7 @@ use super::retry::LONGEST_BACKOFF;
 use crate::base::{Backoff, caught, millis, set_twice};
 use crate::runner::error::{Error, ErrorKind};
 
+const MAX_NAME_BYTES: usize = 1000;
 const DEFAULT_RETRIES: u32 = 10;
 /// How long a failed task waits for its first retry, unless it has a backoff of its own.
 const FIRST_BACKOFF: Duration = Duration::from_secs(5);
@@ -352,6 +353,7 @@ impl AnyTask {
         if self.name.is_empty() {
             return Err(Error::options("a task's name is empty; name what is to be done"));
         }
+        check_name_length("a task's name", &self.name)?;
         if self.name.contains(char::is_control) {
             return Err(Error::options(format!(
                 "the name of task {:?} has a control character; leave it out",
@@ -675,6 +677,14 @@ pub(crate) fn by_name(tasks: impl IntoIterator<Item = AnyTask>) -> Result<TasksB
     Ok(named)
 }
 
+/// Refuses a name that is too long to store with every task, and to print.
+pub(crate) fn check_name_length(what: &str, name: &str) -> Result<(), Error> {
+    match name.len() {
+        ..=MAX_NAME_BYTES => Ok(()),
+        bytes => Err(Error::options(format!("{what} has {bytes} bytes; it may have {MAX_NAME_BYTES}"))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -731,6 +741,9 @@ mod tests {
         }
         Task::<()>::new("mail").unique(Duration::from_secs(1)).as_ref().check().expect("it is fine");
         AnyTask::from("").check().expect_err("no name");
+        AnyTask::from("n".repeat(1000).as_str()).check().expect("the longest name");
+        let error = AnyTask::from("n".repeat(1001).as_str()).check().expect_err("too long");
+        assert_eq!(error.to_string(), "a task's name has 1001 bytes; it may have 1000");
         let error = AnyTask::from("ma\nil").check().expect_err("a control character").to_string();
         assert!(error.contains("control character") && error.contains(r#""ma\nil""#), "{error}");
     }

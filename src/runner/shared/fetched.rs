@@ -24,6 +24,9 @@ const BATCH_BYTES: usize = 128 << 10;
 const PREVIEW_ENTRIES: usize = 200;
 const PREVIEW_BYTES: usize = 1 << 20;
 
+/// The deadline of a batch that no server has confirmed. It has passed.
+const UNCONFIRMED: Instant = Instant::from_nanos(0);
+
 /// Entries that were delivered together, to one consumer.
 #[derive(Debug)]
 pub(crate) struct EntryBatch {
@@ -86,6 +89,8 @@ pub(crate) struct TaskRun {
     is_reported: AtomicBool,
     /// A check has told the handler that it should end, or it has the channel that would.
     may_know_end: AtomicBool,
+    /// It was asked to end because its entry's confirmation had run out.
+    was_cut_off: AtomicBool,
 }
 
 impl TaskRun {
@@ -101,6 +106,7 @@ impl TaskRun {
             has_ended: AtomicBool::new(false),
             is_reported: AtomicBool::new(false),
             may_know_end: AtomicBool::new(false),
+            was_cut_off: AtomicBool::new(false),
         }
     }
 
@@ -127,14 +133,18 @@ impl TaskRun {
         locked(self.progress.get_or_init(Box::default))
     }
 
-    /// Records that the handler has learned that it should end, or can learn that unnoticed.
-    pub(crate) fn set_may_know_end(&self) {
-        self.may_know_end.store(true, Ordering::Relaxed);
+    /// Whether the handler has learned that it should end, or can learn that unnoticed.
+    pub(crate) fn may_know_end(&self) -> bool {
+        self.may_know_end.load(Ordering::Relaxed)
     }
 
-    /// Whether [`set_may_know_end`](Self::set_may_know_end) was called since the last call of this method.
-    pub(crate) fn take_may_know_end(&self) -> bool {
-        self.may_know_end.swap(false, Ordering::Relaxed)
+    pub(crate) fn set_may_know_end(&self, may_know: bool) {
+        self.may_know_end.store(may_know, Ordering::Relaxed);
+    }
+
+    /// Whether [`FetchedEntry::is_cut_off`] has ever said so.
+    pub(crate) fn was_cut_off(&self) -> bool {
+        self.was_cut_off.load(Ordering::Relaxed)
     }
 
     /// The task has returned.
@@ -185,8 +195,7 @@ impl EntryBatch {
             consumer: Arc::clone(consumer),
             entries: entries.collect(),
             heartbeat_interval: AtomicU64::new(millis(heartbeat_interval).max(1)),
-            // Unconfirmed: this deadline has passed.
-            confirmation: Mutex::new(Confirmation { generation: 0, deadline: Instant::from_nanos(0) }),
+            confirmation: Mutex::new(Confirmation { generation: 0, deadline: UNCONFIRMED }),
             has_lapsed: AtomicBool::new(false),
             admitted_after: OnceLock::new(),
         })
@@ -219,7 +228,7 @@ impl EntryBatch {
 
     pub(crate) fn confirm(&self, confirmation: Confirmation) {
         let mut last = locked(&self.confirmation);
-        let is_first = last.deadline == Instant::from_nanos(0);
+        let is_first = last.deadline == UNCONFIRMED;
         self.has_lapsed.fetch_or(!is_first && last.deadline <= Instant::now(), Ordering::Relaxed);
         *last = confirmation;
     }
@@ -415,6 +424,27 @@ impl FetchedEntry {
         self.batch.entries[self.index].run.get()
     }
 
+    /// For how long no other instance takes the entry over, even without another heartbeat. Nobody takes over a deleted entry,
+    /// or one that no server has delivered.
+    pub(crate) fn time_held(&self) -> Duration {
+        let deadline = self.batch.confirmation().deadline;
+        if deadline == UNCONFIRMED || self.batch.is_deleted(self.index) {
+            Duration::MAX
+        } else {
+            deadline.time_left()
+        }
+    }
+
+    /// Whether the run should end, because its heartbeats have not arrived and another instance is about to take it over.
+    /// Once it has said so, it always does.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        let Some(run) = self.run() else { return false };
+        if self.time_held().is_zero() {
+            run.was_cut_off.store(true, Ordering::Relaxed);
+        }
+        run.was_cut_off()
+    }
+
     /// Since when this instance knows that somebody has cancelled the task.
     pub(crate) fn cancelled_at(&self) -> Option<Instant> {
         self.batch.entries[self.index].cancelled_at.get().copied()
@@ -464,9 +494,9 @@ impl Drop for PreviewGuard<'_> {
 }
 
 impl FetchedBatches {
-    /// Adds entries that were delivered just now.
-    pub(crate) fn add(&self, batch: &Arc<EntryBatch>) {
-        let fetched = FetchedBatch { batch: Arc::downgrade(batch), last_heartbeat: Instant::now() };
+    /// Adds entries that a request of this time has brought. It counts as their first heartbeat.
+    pub(crate) fn add(&self, batch: &Arc<EntryBatch>, asked_at: Instant) {
+        let fetched = FetchedBatch { batch: Arc::downgrade(batch), last_heartbeat: asked_at };
         locked(&self.batches).push(fetched);
     }
 
@@ -575,6 +605,16 @@ impl FetchedBatches {
         entries
     }
 
+    /// Wakes the tasks that wait and are [cut off](FetchedEntry::is_cut_off).
+    pub(crate) fn end_cut_off_waits(&self) {
+        if self.all().iter().all(|batch| !batch.confirmation().deadline.time_left().is_zero()) {
+            return;
+        }
+        for fetched in self.running().iter().filter(|fetched| fetched.is_cut_off()) {
+            fetched.batch.entries[fetched.index].end_wait();
+        }
+    }
+
     /// Wakes all tasks that wait.
     pub(crate) fn end_waits(&self) {
         self.all().iter().flat_map(|batch| &batch.entries).for_each(TrackedEntry::end_wait);
@@ -643,7 +683,7 @@ mod tests {
     #[test]
     fn entries_that_wait_or_run_need_heartbeats_and_those_that_have_ended_do_not() {
         let (fetched, batch) = (FetchedBatches::default(), batch(&["1-0", "2-0"]));
-        fetched.add(&batch);
+        fetched.add(&batch, Instant::now());
         let now = Instant::now();
         let ms = |millis| now + Duration::from_millis(millis);
         assert!(fetched.due(now).0.is_empty());
@@ -671,7 +711,7 @@ mod tests {
     fn a_stop_still_wakes_a_running_task_whose_entry_was_deleted() {
         let fetched = FetchedBatches::default();
         let batch = batch(&["1-0"]);
-        fetched.add(&batch);
+        fetched.add(&batch, Instant::now());
         let now = Instant::now();
 
         assert!(batch.begin(0));

@@ -17,7 +17,7 @@ use redis::{Cmd, Value};
 use self::ids::ID_STEP;
 use self::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
 use super::limits::dispatch::limited_script;
-use super::reply::{bytes, is_denied, malformed, parse_id, text};
+use super::reply::{is_denied, malformed, parse_id, text};
 use super::script::id_seed;
 use super::{QueueStore, Script, Session, script};
 use crate::base::{Instant, in_one_process, locked, log, millis};
@@ -109,7 +109,10 @@ impl TaskAdder<'_> {
             locked(&self.store.ids).overtaken_at = Some(Instant::now());
             let new_replies = self.send_plain_by_script(sender, &refused_tasks);
             for (reply, new_reply) in refusals.into_iter().zip(new_replies) {
-                *reply = new_reply;
+                // After a failover, the later id can be that of the task itself.
+                let is_unknown = reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
+                *reply = new_reply
+                    .map_err(|error| if is_unknown { error.with_outcome(Outcome::Unknown) } else { error });
             }
         }
         replies
@@ -254,8 +257,8 @@ pub(super) fn entry_id(task: &AnyTask, prepared: &PreparedTask, reply: Reply) ->
         return Err(duplicate(task));
     }
 
-    let id = bytes(value).and_then(|id| String::from_utf8(id).ok());
-    id.ok_or_else(|| failed(malformed()))
+    let Value::BulkString(id) = value else { return Err(failed(malformed())) };
+    String::from_utf8(id).map_err(|_| failed(malformed()))
 }
 
 impl PreparedTask {

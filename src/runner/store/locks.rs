@@ -89,7 +89,7 @@ impl LockStore<'_> {
         let request = LockRequest::for_stored_task(self.session.keys, lock, lasts);
         match self.take(&request, self.session.call_limit()) {
             Ok(taken) => Ok(taken.map(|taken| taken.lock)),
-            Err(error) => Err(Error::call("take the unique lock of a delayed task", error)),
+            Err(error) => Err(Error::call("take the unique lock of a task", error)),
         }
     }
 

@@ -9,7 +9,7 @@ use super::keys::QueueKeys;
 use super::queue::QueueStore;
 use super::reply::int;
 use crate::redis::{CallError, Outcome, Reply, Request};
-use crate::runner::error::Error;
+use crate::runner::error::{Error, ErrorKind};
 
 /// One queue, and the connection on which a thread works with it.
 pub(crate) struct Session<'a> {
@@ -67,6 +67,34 @@ impl Session<'_> {
         // A full server refuses every ZADD. With XX, and a member that does not exist, this one changes nothing.
         match self.send(&key, cmd("ZADD").arg(&key).arg("XX").arg(0).arg("")) {
             Err(error) if error.is_out_of_memory() || error.outcome() != Outcome::Refused => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if the stream's server may evict tasks, or does not answer. A server that does not tell its policy passes.
+    pub(crate) fn check_eviction(&mut self) -> Result<(), Error> {
+        if self.store.redis.endpoint().is_ephemeral() {
+            return Ok(());
+        }
+        let info: String = match self.query(&self.keys.stream, cmd("INFO").arg("memory")) {
+            Ok(info) => info,
+            Err(error) if error.outcome() == Outcome::Refused => return Ok(()),
+            Err(error) => {
+                let action = format!("reach queue {:?}", self.store.name);
+                return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
+            }
+        };
+        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
+        match field("maxmemory_policy:") {
+            Some(policy) if policy.starts_with("allkeys") && field("maxmemory:") != Some("0") => {
+                Err(Error::new(
+                    ErrorKind::Permanent,
+                    format!(
+                        "Redis may evict tasks, so it gets none: its maxmemory-policy is {policy}; set that to noeviction, \
+                     after moving any cache to another server"
+                    ),
+                ))
+            }
             _ => Ok(()),
         }
     }

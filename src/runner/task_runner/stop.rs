@@ -230,7 +230,10 @@ impl TaskRunner {
         let what = format!(
             "stopped, but the end of {} could not be acknowledged in the stream {:?}; what is not acknowledged stays pending \
              there, and will be done again",
-            counted(queue.settler.unsettled(), "task"),
+            match queue.settler.unsettled() {
+                0 => "the last tasks".to_owned(),
+                count => counted(count, "task"),
+            },
             queue.store.keys.stream,
         );
         Error::new(ErrorKind::Transient, what)

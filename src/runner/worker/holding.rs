@@ -48,7 +48,7 @@ pub(super) fn hold(
     for batch in &batches {
         batch.confirm(delivery.confirmation);
         batch.cancel(cancelled);
-        queue.fetched.add(batch);
+        queue.fetched.add(batch, delivery.confirmation.deadline.saturating_sub(queue.confirmation_lasts()));
 
         // The pool refuses a batch only once a stop has closed it. The stop then hands the withdrawn entries back.
         let is_added = instance.pool.add(queue.index, priority, queue.cap.as_ref(), batch);

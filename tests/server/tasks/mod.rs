@@ -18,6 +18,8 @@ mod deploys;
 mod distance;
 mod durable;
 pub(crate) mod endings;
+mod eviction;
+mod exclusion;
 mod exiting;
 mod expiry;
 mod failovers;

@@ -13,7 +13,7 @@ const TIMEOUT: Duration = Duration::from_millis(100);
 type Handler = fn(&Context);
 
 /// Each waits until the task should end.
-const CHECKS: [(&str, Handler); 4] = [
+pub(super) const CHECKS: [(&str, Handler); 4] = [
     ("is_cancelled", |context| wait_until(|| context.is_cancelled())),
     ("sleep", |context| while context.sleep(MOMENT).is_ok() {}),
     ("cancelled", |context| _ = context.cancelled().recv_timeout(CAP)),

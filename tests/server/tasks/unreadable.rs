@@ -123,7 +123,7 @@ fn a_payload_that_becomes_readable_does_not_wait_for_the_next_offer() {
 }
 
 #[test]
-fn a_lock_value_from_another_producer_does_not_make_a_task_unique() {
+fn a_lock_value_from_another_producer_does_not_make_a_task_a_duplicate() {
     let fixture = QueueFixture::new("foreign-value");
     let task = Task::new("note").unique_by(HOUR, u32::to_string);
     let (began, runs) = unbounded();
@@ -132,14 +132,16 @@ fn a_lock_value_from_another_producer_does_not_make_a_task_unique() {
         context.sleep(HOUR)
     };
     let builder = fixture.builder().workers(2).interrupt_after(Duration::ZERO);
-    let _runner = builder.task(task, hold).start().expect("it starts");
+    let runner = builder.task(task, hold).start().expect("it starts");
 
     for value in ["a", "b"] {
         let message =
             format!(r#"{{"unique":false,"unique_lock_value":"{value}","task_name":"note","payload":1}}"#);
         fixture.server.command(&["XADD", STREAM, "*", "payload", &message]);
-        assert_eq!(runs.recv_timeout(CAP), Ok(1));
     }
+    assert_eq!(runs.recv_timeout(CAP), Ok(1));
+    wait_until(|| runner.stats().is_ok_and(|stats| stats.failing == 1));
+    assert!(runs.is_empty() && fixture.errors(ErrorKind::Duplicate).is_empty());
 }
 
 #[test]

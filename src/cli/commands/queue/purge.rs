@@ -14,12 +14,15 @@ use crate::runner::{Error, Stats, TaskQuery, TaskState};
 
 pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
+    let asks = !(options.yes || options.dry_run);
     let can_ask = io::stdin().is_terminal() && io::stderr().is_terminal();
-    if !(options.yes || options.dry_run || can_ask) {
+    if asks && !can_ask {
         return Err(usage(
             "purge deletes tasks permanently; preview it with --dry-run, and confirm with --yes",
         ));
     }
+    // It comes before the counts, so that no uncounted task is deleted.
+    let cutoff = asks.then(|| target.inspector.purge_cutoff(target.queue()));
     let waiting: u64 = target.readable_queues().iter().map(|queue| queue.outbox).sum();
     // A queue may exist only as the target of messages in an outbox.
     let stats = if waiting == 0 {
@@ -27,14 +30,14 @@ pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliEr
     } else {
         target.refuse_dead_letter_stream().and_then(|()| target.client.stats().map_err(read_error))?
     };
-    let format = options.target.format;
+    let (format, cutoff) = (options.target.format, cutoff.transpose().map_err(read_error)?);
     if options.dry_run || !options.yes {
         console.begin("counting tasks");
         let preview = Preview::read(&target, &stats, &options.states).map_err(read_error)?;
-        if waiting > 0 {
-            console.note(&format!("{waiting} messages are in the group's outboxes; follow-ups for this queue among them are deleted too"));
-        }
         if options.dry_run {
+            if waiting > 0 {
+                console.note(&format!("{waiting} messages are in the group's outboxes; follow-ups for this queue among them are deleted too"));
+            }
             return console.print([match format {
                 Format::Json => preview.json(&target),
                 Format::Text => format!("would delete {}", preview.text(&target)),
@@ -44,10 +47,12 @@ pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliEr
         if console.ask("Type the queue's name to confirm: ")? != target.queue() {
             return Err(CliError::Runtime("that is not the queue's name; nothing was deleted".to_owned()));
         }
+        preview.check_growth(&target)?;
     }
     console.begin("deleting tasks");
-    let purged =
-        target.inspector.purge_and_report(target.queue(), &options.states, |count| console.advance(count));
+    let purged = target
+        .inspector
+        .purge_and_report(target.queue(), &options.states, cutoff, |count| console.advance(count));
     let purged = purged.map_err(unfinished_error)?;
     let left = target.client.stats().ok();
     let running = left.as_ref().map(|stats| stats.running);
@@ -96,6 +101,23 @@ impl Preview {
             counts.push((state, count));
         }
         Ok(Self(counts))
+    }
+
+    /// Fails if a state has got more tasks, and a purge could not spare those.
+    fn check_growth(&self, target: &Target<'_>) -> Result<(), CliError> {
+        let confirmed = Vec::from_iter(self.0.iter().filter(|(state, _)| !state.has_arrival_times()));
+        let states = Vec::from_iter(confirmed.iter().map(|(state, _)| *state));
+        let now = target
+            .client
+            .stats()
+            .and_then(|stats| Self::read(target, &stats, &states))
+            .map_err(read_error)?;
+        match confirmed.into_iter().zip(now.0).find(|((_, before), (_, count))| count > before) {
+            Some((_, (state, count))) => Err(CliError::Runtime(format!(
+                "there are now {count} {state} tasks, so nothing was deleted; confirm again, or pass --yes to delete whatever is there"
+            ))),
+            None => Ok(()),
+        }
     }
 
     fn total(&self) -> u64 {

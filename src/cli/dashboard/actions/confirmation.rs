@@ -40,13 +40,12 @@ impl Action {
             ),
             Self::Purge => {
                 let state = purged_state(link)?;
-                let count = source.queue(link)?.count(state);
+                let queue = source.queue(link)?;
+                let (count, cutoff) =
+                    (queue.count(state), queue.client.inspector().purge_cutoff(&queue.stats.queue)?);
                 // A purge has no filter, so the page must not show one.
-                target = link.to(&link.page).with("state", state).with("count", count);
-                (
-                    format!("Delete all {state} tasks ({} now)", number(count)),
-                    "This cannot be undone, and includes tasks that arrive in the meantime.",
-                )
+                target = link.to(&link.page).with("state", state).with("count", count).with("cutoff", cutoff);
+                (format!("Delete all {state} tasks ({} now)", number(count)), "This cannot be undone.")
             }
             Self::Cancel => (
                 "Cancel 1 task".to_owned(),

@@ -9,9 +9,6 @@
 --#include "../locks/rules.lua"
 --#include "idempotency.lua"
 
--- The reply for a task that finds its own lock: it was sent again after a failover, which has kept it.
-local SURVIVED = {ok = 'SURVIVED'}
-
 local queue = {stream = KEYS[1], seed = ARGV[1]}
 local sent_count, window, headers, values = tonumber(ARGV[2]), ARGV[3], ARGV[4], slice(ARGV, 5)
 local sent_keys, lock_keys = slice(KEYS, 2, 1 + sent_count), slice(KEYS, 2 + sent_count)
@@ -26,7 +23,8 @@ for i = 1, math.floor(#values / 3) do
   if lock and is_own then
     ids[i] = SURVIVED
   elseif lock and redis.call('SET', lock, value, 'NX', 'PX', lasts) or not ids[i] and value == '' then
-    ids[i] = try_append(queue, next_id(queue), 'payload', lock == scoped_lock and with_lock(message, lock) or message, unpack(fields))
+    if lock and lock == scoped_lock then message = with_lock(message, lock) or message end
+    ids[i] = try_append(queue, next_id(queue), 'payload', message, unpack(fields))
     if ids[i].err then
       -- No task was added, so none would release the lock.
       if lock then redis.call('DEL', lock) end

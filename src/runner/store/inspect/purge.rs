@@ -60,10 +60,13 @@ impl Purged {
 impl InspectedQueue<'_> {
     /// Deletes the tasks in these states, and passes the number so far to `progress` after each step.
     ///
+    /// With a `cutoff` in Unix ms by the server's clock, it spares the later tasks in each state [that has times](TaskState::has_arrival_times).
+    ///
     /// Running tasks are never deleted. An error can leave the purge half done, and it can be repeated.
     pub(crate) fn purge(
         &mut self,
         states: &[TaskState],
+        cutoff: Option<u64>,
         progress: &mut dyn FnMut(u64),
     ) -> Result<Purged, Error> {
         let purges_waiting = states.contains(&TaskState::Waiting);
@@ -81,7 +84,7 @@ impl InspectedQueue<'_> {
             self.wait_for_prefetched()?;
         }
 
-        let mut purge = Purge { is_shared, deleted: 0, can_release: true, progress };
+        let mut purge = Purge { is_shared, cutoff, deleted: 0, can_release: true, progress };
         for state in in_order(states) {
             self.delete_all(state, &mut purge)?;
         }
@@ -173,7 +176,7 @@ impl InspectedQueue<'_> {
     fn delete_all(&mut self, state: TaskState, purge: &mut Purge<'_>) -> Result<(), Error> {
         let name = &self.session.store.name;
         for key in self.keys_of(state) {
-            let mut cursor = Some(Vec::new());
+            let mut cursor = Some(first_cursor(state, purge.cutoff).into_bytes());
             while let Some(from) = cursor {
                 let step = self.delete_step(state, &key, &from, purge.is_shared).map_err(|error| {
                     let tasks = counted(purge.deleted, "task");
@@ -249,6 +252,23 @@ impl InspectedQueue<'_> {
     }
 }
 
+/// A stream's cursor begins with the last id to delete. Without one, the script takes the newest.
+fn first_cursor(state: TaskState, cutoff: Option<u64>) -> String {
+    match cutoff.filter(|_| state.has_arrival_times()) {
+        Some(ms) if state == TaskState::Dead => format!("{ms} -"),
+        Some(ms) => format!("{ms} "),
+        None => String::new(),
+    }
+}
+
+impl TaskState {
+    /// Whether a purge can tell when a task has entered this state. If not, it must not begin once more tasks are in it than
+    /// were confirmed.
+    pub(crate) fn has_arrival_times(self) -> bool {
+        matches!(self, Self::Waiting | Self::Unhandled | Self::Dead)
+    }
+}
+
 /// Sorts the states of a purge.
 fn in_order(states: &[TaskState]) -> Vec<TaskState> {
     let mut ordered = Vec::from_iter(ORDER.into_iter().filter(|state| states.contains(state)));
@@ -263,6 +283,7 @@ fn in_order(states: &[TaskState]) -> Vec<TaskState> {
 struct Purge<'a> {
     /// Other groups read the stream.
     is_shared: bool,
+    cutoff: Option<u64>,
     deleted: u64,
     /// Each step releases the locks of its tasks, until that has failed once.
     can_release: bool,

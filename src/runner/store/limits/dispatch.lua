@@ -10,9 +10,6 @@
 --#include "../locks/rules.lua"
 --#include "rules.lua"
 
--- The reply for a task that finds its own lock: it was sent again after a failover, which has kept it.
-local SURVIVED = {ok = 'SURVIVED'}
-
 local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
   seed = ARGV[1],

@@ -1,7 +1,7 @@
 -- Removes stored schedules and the claims on their names, and with the last one the marker. It works on a full server.
 -- A move leaves a trace, and any other removal deletes it.
 -- KEYS: stored schedules, their due times, their names, declared schedules.
--- ARGV: whether a WAIT follows (1 or 0), the mover's claim (empty unless this is a move), then names (one for a move).
+-- ARGV: the mover's claim (empty unless this is a move), then names (one for a move).
 -- Returns how many of them there were; and for a move the trace, which an earlier one may have left.
 --
 -- A *claim* says that a client is about to add a schedule to a queue. A *trace* keeps the progress of a schedule that moves to
@@ -11,7 +11,7 @@
 --#include "fields.lua"
 
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
-local is_awaited, mover_claim, first_name = ARGV[1] == '1', ARGV[2], ARGV[3]
+local mover_claim, first_name = ARGV[1], ARGV[2]
 local is_move = mover_claim ~= ''
 
 -- Removes a schedule from all three keys, and cancels the claim on its name. Returns whether any key had the schedule.
@@ -29,13 +29,13 @@ end
 check_access(due_index, 'ZREM')
 check_access(names, 'ZRANGE')
 -- WAIT covers an earlier attempt only if this connection has written since.
-if is_awaited then check_access(schedules, 'HDEL', 'HSET') end
+pcall(check_access, schedules, 'HDEL', 'HSET')
 
 local trace = false
 if is_move then trace = leave_trace(schedules, first_name, mover_claim) end
 
 local removed = 0
-for i = 3, #ARGV do
+for i = 2, #ARGV do
   if remove_schedule(ARGV[i]) then removed = removed + 1 end
 end
 

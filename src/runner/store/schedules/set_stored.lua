@@ -1,7 +1,7 @@
 -- Adds or changes a stored schedule, and restores whatever it lacks.
 -- KEYS: stored schedules, their due times, their names, declared schedules.
--- ARGV: name, timing, missed, message, its score if it restarts, channel, whether a WAIT follows (1 or 0), the time from which it
--- continues the schedule that it replaces (empty for now), whether that one was taken out of a queue (1 or 0), the caller's claim.
+-- ARGV: name, timing, missed, message, its score if it restarts, channel, the time from which it continues the schedule
+-- that it replaces (empty for now), whether that one was taken out of a queue (1 or 0), the caller's claim.
 -- Returns 'set'; or nil if an instance declares this name, or if the claim is gone (without a claim, the schedule).
 -- A WAIT that falls short turns every reply but nil into an error.
 --
@@ -16,8 +16,8 @@
 
 local schedules, due_index, names, declared = unpack(KEYS, 1, 4)
 local name, timing, missed, message = unpack(ARGV, 1, 4)
-local first_due, channel, is_awaited = tonumber(ARGV[5]), ARGV[6], ARGV[7] == '1'
-local continues_from, was_moved, own_claim = tonumber(ARGV[8]), ARGV[9] == '1', ARGV[10]
+local first_due, channel = tonumber(ARGV[5]), ARGV[6]
+local continues_from, was_moved, own_claim = tonumber(ARGV[7]), ARGV[8] == '1', ARGV[9]
 
 -- Whether the caller still has its claim. A caller without a claim may only change a schedule that exists.
 local function may_write(old)
@@ -84,7 +84,7 @@ local is_complete = old.version and is_listed and has_marker
 if is_complete and not has_changed then
   clear_claim(old)
   -- WAIT covers an earlier attempt only if this connection has written since.
-  if is_awaited then check_access(schedules, 'HDEL', 'HSET') end
+  pcall(check_access, schedules, 'HDEL', 'HSET')
   return 'set'
 end
 

@@ -154,7 +154,6 @@ impl ScheduleStore<'_> {
         let mut eval = SET_STORED.eval(&keys.each_ref().map(String::as_str));
         eval.arg(name).arg(timing).arg(missed).arg(message);
         eval.arg(first_due.unwrap_or(NEVER_DUE_SCORE)).arg(self.session.keys.schedules_channel());
-        eval.arg(replicas > 0);
         eval.arg(continues_from.map(|time| time.to_string()).unwrap_or_default()).arg(was_moved);
         eval.arg(claim.unwrap_or_default());
         let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).map_err(failed)?;
@@ -178,7 +177,7 @@ impl ScheduleStore<'_> {
     ) -> Result<(usize, Option<String>), Error> {
         let keys = self.stored_keys();
         let mut eval = REMOVE_STORED.eval(&keys.each_ref().map(String::as_str));
-        eval.arg(replicas > 0).arg(claim).arg(names);
+        eval.arg(claim).arg(names);
         let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).and_then(decode);
         reply.map_err(|error| Error::call(format!("remove a schedule from {:?}", keys[0]), error))
     }

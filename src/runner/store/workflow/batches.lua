@@ -37,6 +37,7 @@ local function open_batches(queue, records, outbox)
     -- Without a value, `put` only renews the record's expiry.
     records.put('final:' .. id, lasts_ms)
     records.put('batch:' .. id, lasts_ms, cjson.encode(batch))
+    records.count_unfinished(0)
   end
 
   -- Enqueues a batch's final task, if it is still stored, and notes its id in the batch.
@@ -72,6 +73,7 @@ local function open_batches(queue, records, outbox)
     records.delete('final:' .. id)
     local name = 'batch:' .. id
     records.put(name, DAY, cjson.encode(batch))
+    records.count_unfinished(-1)
     records.announce(name)
   end
 

@@ -22,6 +22,7 @@ local workflow = endings.workflow()
 -- Stores the final task of a new batch, and returns that batch.
 local function create_batch(final_task)
   workflow.records.put('final:' .. id, OPEN_BATCH_LASTS_MS, final_task)
+  workflow.records.count_unfinished(1)
   return {id = id, added = 0, succeeded = 0, dead = 0, cancelled = 0}
 end
 

@@ -3,14 +3,21 @@
 -- ARGV: how many at most.
 -- Returns their names.
 --#include "../../../lua/time.lua"
+--#include "records.lua"
 
 local hash, expiries = KEYS[1], KEYS[2]
 local most = ARGV[1]
 
 local now = digits(server_millis())
 local names = redis.call('ZRANGE', expiries, '-inf', now, 'BYSCORE', 'LIMIT', 0, most)
-if #names > 0 then
-  redis.call('HDEL', hash, unpack(names))
-  redis.call('ZREM', expiries, unpack(names))
+if #names == 0 then return names end
+
+local records, expired_batches = open_records(hash, expiries), 0
+for _, name in ipairs(names) do
+  if string.find(name, '^final:') then expired_batches = expired_batches + 1 end
 end
+if expired_batches > 0 then records.count_unfinished(-expired_batches) end
+redis.call('HDEL', hash, unpack(names))
+redis.call('ZREM', expiries, unpack(names))
+records.commit()
 return names

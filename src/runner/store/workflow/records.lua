@@ -4,6 +4,9 @@
 
 local DAY = 86400000
 
+-- The record that counts the unfinished batches. It outlasts them all.
+local UNFINISHED = 'unfinished'
+
 local function request_upkeep(hash) redis.pcall('PUBLISH', 'taskrunner:upkeep:' .. hash, '') end
 
 -- A queue's records: named values that expire one by one, such as results and batches. They share one hash, since a
@@ -50,13 +53,26 @@ local function open_records(hash, expiry_set)
     redis.pcall('PUBLISH', records.channel, name)
   end
 
-  -- Lets both keys expire with their last record, in case no instance is left to delete it.
+  -- Adds to the number of unfinished batches, and keeps that number as long as any batch can last from now.
+  function records.count_unfinished(change)
+    local count = tonumber(records.get(UNFINISHED) or 0) + change
+    if count > 0 then records.put(UNFINISHED, SEALED_BATCH_LASTS_MS, digits(count)) else records.delete(UNFINISHED) end
+  end
+
+  -- Removes a key's expiry, and returns whether it has none. The user may lack PERSIST.
+  local function persist(key) return redis.pcall('PTTL', key) == -1 or redis.pcall('PERSIST', key) == 1 end
+
+  -- Lets both keys expire with their last record, in case no instance is left to delete it. But Redis may evict a key that has
+  -- an expiry, so they get none while they have an unfinished batch.
   function records.commit()
     local last = records.has_changed and call_or({}, 'ZRANGE', expiry_set, -1, -1, 'WITHSCORES') or {}
     if not last[1] then return end
+    local is_needed = records.get(UNFINISHED)
     -- An instance needs a moment to report a batch that never finished.
-    local lasts = last[2] - records.now() + (string.find(last[1], '^final:') and 10000 or 0)
-    for _, key in ipairs({hash, expiry_set}) do redis.pcall('PEXPIRE', key, digits(lasts)) end
+    local lasts = last[2] - records.now() + ((is_needed or string.find(last[1], '^final:')) and 10000 or 0)
+    for _, key in ipairs({hash, expiry_set}) do
+      if not (is_needed and persist(key)) then redis.pcall('PEXPIRE', key, digits(lasts)) end
+    end
     if records.was_empty then request_upkeep(hash) end
   end
   return records

@@ -62,16 +62,21 @@ impl QueueState {
         }
     }
 
-    /// The confirmation that a fetch, claim or heartbeat gives if it is sent now and succeeds. It lasts for 90% of the
-    /// reclaim delay, since clocks may differ by a few percent.
+    /// The confirmation that a fetch, claim or heartbeat gives if it is sent now and succeeds.
     pub(crate) fn confirmation(&self, generation: Generation) -> Confirmation {
-        Confirmation { generation, deadline: Instant::now() + self.store.options.reclaim_delay / 10 * 9 }
+        Confirmation { generation, deadline: Instant::now() + self.confirmation_lasts() }
     }
 
-    /// Whether the batch's confirmation still holds, so that its tasks may start without asking the server.
+    /// 90% of the reclaim delay, since clocks may differ by a few percent.
+    pub(crate) fn confirmation_lasts(&self) -> Duration {
+        self.store.options.reclaim_delay / 10 * 9
+    }
+
+    /// Whether the batch's tasks may start without asking the server. A run is asked to end with its confirmation, so enough of
+    /// that must be left for a heartbeat.
     pub(crate) fn is_confirmed(&self, batch: &EntryBatch) -> bool {
         let Confirmation { generation, deadline } = batch.confirmation();
-        generation == self.store.generation() && Instant::now() < deadline
+        generation == self.store.generation() && Instant::now() + self.heartbeat_interval() < deadline
     }
 
     /// Keeps a recovery from handing this entry back, so that it stays pending for the whole reclaim delay.

@@ -140,7 +140,7 @@ fn can_share_call(
         || entry.deliveries != 1
         || fetched.batch.is_reclaimed()
         || message.expires_at.is_some()
-        || message.owed_lock_value().is_some()
+        || handler.task.is_unique() && !message.unique
         || counts.given_up.is_some()
         || counts.unreadable_ms > 0;
     !limits.is_empty() && is_ours && !needs_other_checks && fits_script(entry)

@@ -157,7 +157,7 @@ pub(super) fn check_task<'a>(task: &HeldTask<'a>) -> Verdict<'a> {
         }
     }
 
-    // A delayed unique task may have entered the stream without its lock, and must take that first.
+    // A unique task may have entered the stream without its lock, and must take that first.
     if let Some(verdict) = check_owed_lock(task) {
         return verdict;
     }

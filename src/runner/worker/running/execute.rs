@@ -46,7 +46,7 @@ pub(super) fn execute(
         return Ok(effects);
     };
 
-    let cutoff = Cutoff::of(run.timeout, times.took, instance.interrupting.is_set());
+    let cutoff = Cutoff::of(run, times.took, instance.interrupting.is_set());
     let outcome = failed_outcome(&error, cutoff, task.is_cancelled());
     let attempt_name = task.fetched.describe(handler.task.name(), &queue.store.name);
     let failure = explain(error, &attempt_name, cutoff);
@@ -72,15 +72,18 @@ enum Cutoff {
     Timeout(Duration),
     /// The task runner is stopping. The error need not say so: the program may have closed what the task uses.
     Stop,
+    /// Its heartbeats have not reached the server, and the handler may have noticed.
+    Silence,
 }
 
 impl Cutoff {
     /// What had asked a run to end, if anything. A timeout takes precedence. `is_interrupting` is whether a stop is asking
     /// all tasks to end.
-    fn of(timeout: Option<Duration>, took: Duration, is_interrupting: bool) -> Option<Self> {
-        match timeout {
+    fn of(run: &TaskRun, took: Duration, is_interrupting: bool) -> Option<Self> {
+        match run.timeout {
             Some(timeout) if took >= timeout => Some(Self::Timeout(timeout)),
             _ if is_interrupting => Some(Self::Stop),
+            _ if run.was_cut_off() && run.may_know_end() => Some(Self::Silence),
             _ => None,
         }
     }
@@ -163,7 +166,7 @@ fn failed_outcome(error: &RunError, cutoff: Option<Cutoff>, is_cancelled: bool) 
         RunError::Failed(_, NextAttempt::Postponed(_)) => TaskOutcome::Postponed,
         RunError::Failed(..) => match cutoff {
             Some(Cutoff::Timeout(_)) => TaskOutcome::TimedOut,
-            Some(Cutoff::Stop) => TaskOutcome::Interrupted,
+            Some(Cutoff::Stop | Cutoff::Silence) => TaskOutcome::Interrupted,
             None => TaskOutcome::Failed,
         },
     };
@@ -174,7 +177,7 @@ fn failed_outcome(error: &RunError, cutoff: Option<Cutoff>, is_cancelled: bool) 
 /// error, and `cutoff` is what had asked it to end.
 fn explain(error: RunError, attempt: &str, cutoff: Option<Cutoff>) -> TaskFailure<'static> {
     let kind_of = |next| match cutoff {
-        Some(Cutoff::Stop) => FailureKind::Interrupted(next),
+        Some(Cutoff::Stop | Cutoff::Silence) => FailureKind::Interrupted(next),
         Some(Cutoff::Timeout(_)) | None => FailureKind::Failed(next),
     };
 
@@ -191,6 +194,7 @@ fn explain(error: RunError, attempt: &str, cutoff: Option<Cutoff>) -> TaskFailur
                     format!("{attempt} did not succeed within its timeout ({timeout:?})")
                 }
                 Some(Cutoff::Stop) => format!("{attempt} was interrupted by the stop"),
+                Some(Cutoff::Silence) => format!("{attempt} was interrupted while Redis was out of reach"),
                 None => format!("{attempt} failed"),
             };
             TaskFailure { kind: kind_of(next), error: Error::with(ErrorKind::Failed, what, error) }

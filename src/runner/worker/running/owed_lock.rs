@@ -1,29 +1,40 @@
-//! Taking the unique lock of a delayed task whose key the leader could not compute.
+//! Taking the unique lock of a task that has entered the stream without it.
 //!
-//! The lock's name depends on the payload, so such a task enters the stream without it, and *owes* it: its message has the
-//! value for the lock, but is not marked as unique yet. The first worker that can read the payload takes the lock, and puts
-//! the task back with a message that names the lock. So whatever ends the task releases the lock.
+//! A delayed task *owes* its lock if the leader could not compute its key: its message has the value for the lock, but is not
+//! marked as unique yet. A task from a producer that does not know its rules has neither. The first worker that can read the
+//! payload takes the lock, and puts the task back with a message that names the lock. So whatever ends the task releases the lock.
 
 use std::time::Duration;
+
+use sha1::{Digest, Sha1};
 
 use super::admission::{failure_to_start, hand_back_unchecked};
 use super::check::Verdict;
 use super::held_task::HeldTask;
+use crate::base::random;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, Counts, FailureKind, TaskMessage, UniqueLock};
+use crate::runner::model::{
+    AnyTask, Counts, FailureKind, NextInstance, TaskMessage, UniqueLock, dispatched_at,
+};
 use crate::runner::store::fits_script;
 use crate::runner::worker::settling::settlement::{ScheduledRetry, Settlement};
 
-/// Takes the lock that a task owes, and puts the task back to run on a later delivery. If another task holds the lock, this
-/// one is a duplicate and ends as cancelled.
+/// The bounds of the pause before a task tries again for a lock that another one holds.
+const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
+const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+
+/// Takes the lock that a task lacks, and puts the task back to run on a later delivery. If another task holds the lock, a
+/// delayed one is a duplicate and ends as cancelled. Any other waits, since its producer was told that it will run.
 ///
-/// `None` means that the caller's checks go on: the task owes no lock, is unknown or not unique on this instance, will not
+/// `None` means that the caller's checks go on: the task has its lock, is unknown or not unique on this instance, will not
 /// run anyway, or has too many fields for a script to put it back.
 pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
     let HeldTask { instance, queue, .. } = *task;
     let message = task.message.ok()?;
-    let value = message.owed_lock_value()?;
     let declared = &task.handler?.task;
+    if !declared.is_unique() || message.unique {
+        return None;
+    }
     if task.is_cancelled() || task.entry().counts().given_up.is_some() || !fits_script(task.entry()) {
         return None;
     }
@@ -37,10 +48,30 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
         }
     };
 
-    let lock = UniqueLock { name, value: value.to_owned() };
+    let owed_value = message.owed_lock_value();
+    let lock = match owed_value {
+        Some(value) => UniqueLock { name, value: value.to_owned() },
+        // The value is made from the id, so that a later delivery recognises the lock.
+        None => UniqueLock::new(
+            &queue.store.keys.stream,
+            declared.name(),
+            name,
+            &Sha1::digest(task.entry().task_id()),
+        ),
+    };
     let taken = queue.store.session(&mut instance.worker_connection(queue)).locks().take_late(&lock, lasts);
     match taken {
-        Ok(Some(lock)) => put_back(task, declared, message, &lock),
+        Ok(Some(lock)) => put_back(task, Duration::ZERO, "", Some(with_lock(declared, message, &lock))),
+        Ok(None) if owed_value.is_none() && task.stores_retry() => {
+            // The pause grows with the task's age and is random, so that a long line of them leaves room for other work.
+            let age = dispatched_at(task.entry().task_id()).and_then(|time| time.elapsed().ok());
+            let pause = (age.unwrap_or_default() / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
+            let pause = pause.mul_f64(0.5 + random::<f64>() / 2.0);
+            put_back(task, pause, "it waits for another task with its unique key", None);
+        }
+        Ok(None) if owed_value.is_none() => {
+            instance.reassign(queue, task.fetched.clone(), NextInstance::AnyAfterDelay)
+        }
         Ok(None) => {
             let what = format!(
                 "a delayed task was dropped, because another one with its unique key has not ended: {:?} ({})",
@@ -55,24 +86,29 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
     Some(Verdict::Done)
 }
 
-/// Returns the task to the stream with a message that names this lock, as a retry that has no delay and uses no attempt.
-fn put_back(task: &HeldTask<'_>, declared: &AnyTask, message: &TaskMessage<'_>, lock: &UniqueLock) {
+/// The task's message, naming this lock.
+fn with_lock(declared: &AnyTask, message: &TaskMessage<'_>, lock: &UniqueLock) -> String {
     let with_lock = TaskMessage {
         idempotency_key: message.idempotency_key.clone(),
         expires_at: message.expires_at,
         ..declared.message(Some((&lock.name, &lock.value)), message.payload)
     };
+    with_lock.to_json()
+}
+
+/// Returns the task to the stream after this delay, as a retry that uses no attempt. `message` replaces its own.
+fn put_back(task: &HeldTask<'_>, delay: Duration, why: &str, message: Option<String>) {
     // A retry normally cannot expire. This flag keeps the deadline of a task that has yet to start.
     let is_unstarted = task.start_deadline().is_some();
     let retry = ScheduledRetry {
         entry: task.fetched.clone(),
-        delay: Duration::ZERO,
+        delay,
         // The wait for an instance that can read the payload is over.
         counts: Counts { is_unstarted, unreadable_ms: 0, ..task.entry().counts().without_attempt() },
-        // The lock was just taken, and needs no extension.
+        // A lock that was just taken needs no extension.
         lock: None,
-        error: String::new(),
-        message: Some(with_lock.to_json()),
+        error: why.to_owned(),
+        message,
     };
     task.instance.settle(task.queue, Settlement::Retry(Box::new(retry)));
 }

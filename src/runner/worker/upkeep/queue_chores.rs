@@ -43,6 +43,8 @@ pub(crate) fn run(instance: &Instance, queue: &QueueState, connection: &mut Boun
             WakeReason::Chore => {}
         }
         chore_loop.run_most_overdue(&mut state);
+        // In an outage, each chore can take the whole call limit.
+        queue.fetched.end_cut_off_waits();
     }
 }
 

@@ -1,5 +1,7 @@
 //! The dashboard is safe by default.
 
+use std::time::Duration;
+
 use std::fs;
 use std::io::{Read, Write};
 
@@ -202,7 +204,23 @@ fn a_deletion_takes_no_more_than_its_confirmation_showed() {
     let send = || runner.client().prepare("mail").queue("bulk").send(&()).expect("it is sent");
     send();
     let page = dashboard.shows("/purge?group=shop&queue=bulk&state=waiting", &["(1 now)"]);
-    send();
-    assert!(dashboard.confirm(&page).contains("has grown to 2 tasks"));
-    assert_eq!(server.command(&["XLEN", "shop:bulk"]).int(), 2);
+    // A purge tells arrivals apart by the millisecond.
+    std::thread::sleep(Duration::from_millis(2));
+    let later = send();
+    assert!(dashboard.confirm(&page).contains("Deleted 1 task"));
+    assert_eq!(server.command(&["XRANGE", "shop:bulk", "-", "+"]).list()[0].list()[0].text(), later.id());
+
+    let delay = || {
+        runner
+            .client()
+            .prepare("mail")
+            .queue("bulk")
+            .delay(Duration::from_secs(3600))
+            .send(&())
+            .expect("it is sent")
+    };
+    (0..20).for_each(|_| _ = delay());
+    let page = dashboard.shows("/purge?group=shop&queue=bulk&state=delayed", &["(20 now)"]);
+    delay();
+    assert!(dashboard.confirm(&page).contains("has grown to 21 tasks"));
 }

@@ -50,6 +50,23 @@ fn a_purge_needs_a_named_queue_and_a_confirmation() {
 }
 
 #[test]
+fn a_purge_deletes_only_what_was_confirmed() {
+    let shop = Shop::new();
+    let purge_while = |arrival: &str| {
+        let asking = shop.on_terminal("purge --queue bulk").prints("to confirm");
+        shop.dispatch(arrival);
+        asking.input("bulk\n")
+    };
+    shop.dispatch("mail 1 --queue bulk");
+    assert_has(&purge_while("mail 2 --queue bulk").exits(0).0, &["deleted 1 task"]);
+    assert_has(
+        &purge_while("mail 3 --queue bulk --delay 1h").exits(1).0,
+        &["1 delayed", "nothing was deleted"],
+    );
+    assert_eq!(column(&shop.json("list --queue bulk"), "payload"), json!([2, 3]));
+}
+
+#[test]
 fn admit_needs_all_and_points_out_other_queues_that_hold_tasks_back() {
     let shop = Shop::new();
     let client = taskrunner::runner::Client::builder(shop.0.url(), "shop")

@@ -131,8 +131,11 @@ fn a_batch_with_an_unknown_member_cannot_be_sealed_and_dropping_it_cancels_it() 
 fn a_batch_whose_dispatcher_died_expires_and_is_reported() -> TaskResult {
     let (shop, (report, reports)) = (Shop::new(), unbounded());
     let mut batch = shop.client.batch(last(), &0)?;
-    assert!((86_000..=86_410).contains(&shop.count("TTL", RECORDS)));
-    shop.server.command(&["ZUNIONSTORE", EXPIRIES, "1", EXPIRIES, "WEIGHTS", "0"]);
+    let (final_task, record) = (format!("final:{}", batch.id()), format!("batch:{}", batch.id()));
+    let score = shop.server.command(&["ZSCORE", EXPIRIES, &record]).text().parse::<u64>()?;
+    let lasts = score / 1000 - std::time::UNIX_EPOCH.elapsed()?.as_secs();
+    assert!((86_000..=86_410).contains(&lasts), "{lasts}");
+    shop.server.command(&["ZADD", EXPIRIES, "0", &final_task, "0", &record]);
     let _runner = shop.instance().on_error(move |error| _ = report.send(error.to_string())).start()?;
     expect_report(&reports, &format!("batch {} has expired", batch.id()));
     assert_eq!(batch.seal().map_err(|error| error.kind()), Err(ErrorKind::Lost));

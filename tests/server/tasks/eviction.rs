@@ -1,0 +1,65 @@
+//! A server that evicts keys takes no task away.
+
+use harness::replicas::ok;
+use taskrunner::runner::{Schedule, Task};
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+fn limit_memory(server: &Server, bytes: &str, policy: &str) {
+    ok(server, &["CONFIG", "SET", "maxmemory-policy", policy]);
+    ok(server, &["CONFIG", "SET", "maxmemory", bytes]);
+}
+
+#[test]
+fn a_producer_refuses_a_server_that_may_evict_any_key() -> TaskResult {
+    let (server, task) = (Server::start(), Task::<u32>::new("mail"));
+    let writes = |client: &Client| {
+        [
+            task.dispatch(client, &1).map(drop),
+            task.dispatch_after(client, &1, HOUR).map(drop),
+            client.batch(&task, &1).and_then(|mut batch| batch.seal()),
+            client.set_schedule(&task, &1, Schedule::every(HOUR)),
+        ]
+    };
+    let connect = |url: String| Client::builder(url, "shop").call_limit(CAP).connect();
+
+    limit_memory(&server, "1gb", "allkeys-lru");
+    let client = connect(server.plain_url())?;
+    for result in writes(&client) {
+        let error = result.expect_err("it is refused");
+        assert!(error.kind() == ErrorKind::Permanent && error.to_string().contains("allkeys-lru"), "{error}");
+    }
+    assert_eq!(server.command(&["DBSIZE"]).int(), 0);
+    writes(&connect(server.url())?).into_iter().try_for_each(|result| result)?;
+
+    limit_memory(&server, "0", "allkeys-lru");
+    writes(&client).into_iter().try_for_each(|result| result)?;
+    limit_memory(&server, "1gb", "volatile-lru");
+    Ok(writes(&connect(server.plain_url())?).into_iter().try_for_each(|result| result)?)
+}
+
+#[test]
+fn an_unfinished_batch_outlasts_the_eviction_of_every_key_with_an_expiry() -> TaskResult {
+    let (fixture, (note, ran)) = (QueueFixture::new("evicted"), noting::<u32>());
+    let (server, client) = (&fixture.server, fixture.client().connect()?);
+    let (member, last) = (Task::<u32>::new("member"), Task::<u32>::new("last"));
+    let expiry = || server.command(&["PTTL", &format!("{STREAM}:records:{}", fixture.group)]).int();
+    // A finished batch gives the records an expiry.
+    client.batch(&last, &1)?.seal()?;
+    assert!(expiry() > 0);
+
+    let mut batch = client.batch(&last, &2)?;
+    batch.add(&member, &0)?;
+    batch.seal()?;
+    client.batch(&last, &3)?.seal()?;
+    limit_memory(server, "1", "volatile-lru");
+    wait_until(|| server.command(&["INFO", "keyspace"]).text().contains("expires=0"));
+    limit_memory(server, "0", "noeviction");
+
+    let _runner = fixture.builder().workers(1).task(member, noting::<u32>().0).task(last, note).start()?;
+    assert_eq!([(); 3].map(|()| ran.recv_timeout(CAP).map(|(payload, _)| payload)), [Ok(1), Ok(3), Ok(2)]);
+    assert!(expiry() > 0);
+    Ok(())
+}
