@@ -27,7 +27,7 @@ pub(crate) use call::attempt::Reply;
 #[cfg(feature = "runner")]
 pub(crate) use call::changes::{Generation, ServerChanges};
 #[cfg(feature = "runner")]
-pub(crate) use call::confirm::{Demand, Unconfirmed};
+pub(crate) use call::confirm::{CONFIRMATION_LIMIT, Demand, Unconfirmed};
 pub(crate) use call::connection::Connection;
 pub(crate) use call::request::Request;
 #[cfg(feature = "runner")]
@@ -38,8 +38,6 @@ pub(crate) use deadline::{Deadline, Waker};
 pub(crate) use endpoint::Endpoint;
 pub(crate) use endpoint::cluster::slot;
 pub(crate) use endpoint::primary::proof::SentinelProof;
-#[cfg(feature = "runner")]
-pub(crate) use endpoint::replicas::REPLICA_WAIT;
 pub use endpoint::server::Credentials;
 pub(crate) use error::{CallError, ErrorClass, Outcome};
 pub(crate) use error_code::ErrorCode;

@@ -36,7 +36,7 @@ const OUTAGE_BACKOFF: Backoff =
 /// line.
 ///
 /// Every write is fenced: it has no effect once another term has begun. A write takes two round trips, retries
-/// transient errors for a second, and blocks for at most 5 s.
+/// transient errors for a second, and blocks for at most 5 s. A replica that has failed adds one pause of 3 s.
 ///
 /// The leadership of another group or of a shard is a [`Permanent`](crate::election::ErrorKind::Permanent) error, and so
 /// is ending a run as [`Running`](RunOutcome::Running).

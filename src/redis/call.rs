@@ -7,7 +7,6 @@
 
 pub(super) mod attempt;
 pub(super) mod changes;
-#[cfg(feature = "runner")]
 pub(super) mod confirm;
 pub(super) mod connection;
 pub(super) mod digests;

@@ -3,7 +3,6 @@
 pub(super) mod cluster;
 pub(super) mod poller;
 pub(super) mod primary;
-#[cfg(feature = "runner")]
 pub(super) mod replicas;
 pub(super) mod sentinel;
 pub(super) mod server;
@@ -47,7 +46,6 @@ pub(crate) struct Endpoint {
     /// Whether it was logged that a server does not say if it is a primary.
     pub(super) role_warning: Arc<log::WarningFlag>,
     pub(super) digests: Arc<ScriptDigests>,
-    #[cfg(feature = "runner")]
     pub(super) replicas: Arc<replicas::ReplicaCounts>,
     /// How all keys and channels begin, if the user has chosen that. Callers add it; only advice here uses it.
     key_prefix: Option<Arc<str>>,
@@ -160,7 +158,6 @@ impl Endpoint {
             login: None,
             role_warning: Arc::default(),
             digests: Arc::default(),
-            #[cfg(feature = "runner")]
             replicas: Arc::default(),
             key_prefix: None,
         }

@@ -55,6 +55,8 @@ pub struct Queue {
     pub(crate) delete_on_ack: bool,
     /// For how many ms the result of each task is kept. Runners know this, where producers may not.
     pub(crate) results: BTreeMap<String, u64>,
+    /// The runner's tasks that name this queue.
+    pub(crate) tasks: Vec<String>,
     pub(crate) finished: Option<Retention>,
 }
 
@@ -72,6 +74,7 @@ impl Default for Queue {
             reclaim_delay: Duration::from_secs(30),
             delete_on_ack: true,
             results: BTreeMap::new(),
+            tasks: Vec::new(),
             finished: None,
         }
     }

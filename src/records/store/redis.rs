@@ -190,7 +190,7 @@ impl RecordSession for RedisRecords {
             return self.parse(Ok(reply));
         }
         // The revision makes it safe to repeat the write.
-        self.call(lease, script(WRITE, lease).arg(arguments))
+        self.call_confirmed(lease, script(WRITE, lease).arg(arguments))
     }
 
     fn write_as_holder(
@@ -200,11 +200,11 @@ impl RecordSession for RedisRecords {
         field: &(String, String),
         holder_field: &str,
     ) -> Result<bool, CallError> {
-        self.call(lease, script(WRITE_AS_HOLDER, lease).arg(token).arg(field).arg(holder_field))
+        self.call_confirmed(lease, script(WRITE_AS_HOLDER, lease).arg(token).arg(field).arg(holder_field))
     }
 
     fn set(&mut self, lease: &str, fields: &[(String, String)]) -> Result<(), CallError> {
-        self.call(lease, cmd("HSET").arg(keys::term(lease)).arg(fields))
+        self.call_confirmed(lease, cmd("HSET").arg(keys::term(lease)).arg(fields))
     }
 
     fn sharded_name(&mut self, lease: &str) -> Result<Option<String>, CallError> {
@@ -216,7 +216,7 @@ impl RecordSession for RedisRecords {
     fn forget(&mut self, lease: &str) -> Result<bool, CallError> {
         let mut keys = vec![lease.to_owned(), keys::term(lease)];
         keys.extend(shard_records(lease).into_iter().filter(|_| !keys::is_shard(lease)));
-        self.call(
+        self.call_confirmed(
             lease,
             cmd("EVAL").arg(FORGET).arg(keys.len()).arg(keys).arg(keys::is_custom(lease).then_some(1)),
         )
@@ -420,6 +420,15 @@ impl RedisRecords {
 
     fn call<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, CallError> {
         let reply = self.send(&Request::one(key, command)).pop().expect("one reply for each command");
+        self.parse(reply)
+    }
+
+    /// Like [`call`](Self::call), and succeeds only once the replicas have the write.
+    fn call_confirmed<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, CallError> {
+        // A wait that the deadline cut short would never give up on a dead replica.
+        let deadline = self.deadline;
+        let reply =
+            self.connection_mut().call_confirmed(key, command, || deadline.time_left().min(CALL_LIMIT));
         self.parse(reply)
     }
 

@@ -9,6 +9,7 @@ use crate::records::value::{Encode, Field, Parse};
 use crate::redis::CallError;
 
 /// Reads and writes records. Groups are named by their lease keys, and each request to a server takes at most 2 s.
+/// A write then waits for the replicas.
 pub(crate) trait RecordSession: Send {
     /// Reads these fields of each group. With `for_update`, a replica is an error, because its data may be stale.
     fn read(

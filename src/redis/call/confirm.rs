@@ -13,14 +13,18 @@ use super::request::Request;
 use super::{CallRoute, Response};
 use crate::base::{Instant, log, millis};
 use crate::redis::deadline::Deadline;
-use crate::redis::endpoint::replicas::{Progress, Step};
+#[cfg(feature = "runner")]
+use crate::redis::endpoint::Endpoint;
+use crate::redis::endpoint::Topology;
+use crate::redis::endpoint::replicas::{Progress, REPLICA_WAIT, Step};
 use crate::redis::endpoint::server::Address;
-use crate::redis::endpoint::{Endpoint, Topology};
 use crate::redis::error::{CallError, ErrorClass, Outcome};
 use crate::redis::error_code::ErrorCode;
 
 /// The time limit of the first `WAIT`. Its reply is read even if the write was refused, so it must not take long.
 const BRIEF_WAIT: Duration = Duration::from_millis(100);
+/// The longest time from a write's reply to its confirmation. An idle server notices a time limit only every 100 ms.
+pub(crate) const CONFIRMATION_LIMIT: Duration = REPLICA_WAIT.saturating_add(Duration::from_millis(500));
 
 /// Replicas that the user demands, whether or not they are in sync.
 #[derive(Clone, Copy, Debug)]
@@ -28,6 +32,10 @@ pub(crate) struct Demand {
     pub(crate) replicas: u32,
     /// The end of the call limit. They get most of the time until then.
     pub(crate) until: Instant,
+}
+
+impl Demand {
+    const NONE: Self = Self { replicas: 0, until: Instant::NEVER };
 }
 
 /// Why a write may be lost.
@@ -39,6 +47,7 @@ pub(crate) struct Unconfirmed {
     pub(crate) has_moved: bool,
 }
 
+#[cfg(feature = "runner")]
 impl Endpoint {
     /// Whether a write may have been waiting for a replica at this time or later.
     pub(crate) fn has_awaited_replicas_since(&self, time: Instant) -> bool {
@@ -47,6 +56,33 @@ impl Endpoint {
 }
 
 impl Connection {
+    /// Executes a write that may be repeated, and waits until the replicas have it. If the primary moves meanwhile, it is sent
+    /// there. `write_limit` gives each attempt its time, and the wait comes on top of that.
+    pub(crate) fn call_confirmed(
+        &mut self,
+        key: &str,
+        command: &Cmd,
+        write_limit: impl Fn() -> Duration,
+    ) -> Reply {
+        let request = Request::one(key, command);
+        let mut may_repeat = true;
+        loop {
+            let limit = write_limit();
+            let whole = Deadline::new(Instant::now() + limit + CONFIRMATION_LIMIT, &self.waker());
+            let question = self.question_for(&request, 0);
+            let mut response = self.call_and_wait(&request, question.as_ref(), &whole.at_most(limit));
+            let result = match response.replies[0].clone() {
+                Ok(value) => self.confirm(key, &mut response, Demand::NONE, &whole).map(|()| value),
+                Err(error) if may_repeat => return Err(error),
+                Err(error) => return Err(error.with_outcome(Outcome::Unknown)),
+            };
+            match result {
+                Err(Unconfirmed { has_moved: true, .. }) if may_repeat => may_repeat = false,
+                result => return result.map_err(|unconfirmed| unconfirmed.error),
+            }
+        }
+    }
+
     /// The question to send behind this write.
     pub(crate) fn question_for(&self, request: &Request, demanded: u32) -> Option<Cmd> {
         let endpoint = &self.connector.endpoint;
@@ -88,15 +124,15 @@ impl Connection {
 
     /// Like [`confirm`](Self::confirm) for [calls that shared a round trip](Self::call_together). It asks each server once, and
     /// puts any failure into the replies.
+    #[cfg(feature = "runner")]
     pub(crate) fn confirm_together(&mut self, key: &str, responses: &mut [Response], deadline: &Deadline) {
         let mut results = Vec::<(Option<Address>, _)>::new();
         for response in responses.iter_mut().filter(|it| it.replies.iter().any(Result::is_ok)) {
             let node = response.route.node().cloned();
             let known = results.iter().find(|(other, _)| node.is_some() && *other == node);
-            let demand = Demand { replicas: 0, until: Instant::NEVER };
             let result = match known {
                 Some((_, result)) => Result::clone(result),
-                None => self.confirm(key, response, demand, deadline),
+                None => self.confirm(key, response, Demand::NONE, deadline),
             };
             if let Err(Unconfirmed { error, .. }) = &result {
                 response.replies.iter_mut().filter(|it| it.is_ok()).for_each(|it| *it = Err(error.clone()));
@@ -222,7 +258,7 @@ impl Write<'_> {
         {
             log::warn!(
                 "only {acknowledged} of {counted} replicas of {server} have acknowledged a write in time; writes no longer \
-                 wait for the missing ones until those have caught up, so promoting one of them can lose tasks"
+                 wait for the missing ones until those have caught up, so promoting one of them can lose the latest"
             );
         }
     }
@@ -233,7 +269,7 @@ impl Write<'_> {
         counts.with(self.server, |count| count.note_refusal(Instant::now()));
         if counts.refusal_warning.is_first() {
             log::warn!(
-                "writes cannot wait for replicas, which needs INFO and WAIT, so a failover can lose the latest tasks: {refusal}"
+                "writes cannot wait for replicas, which needs INFO and WAIT, so a failover can lose the latest ones: {refusal}"
             );
         }
     }

@@ -103,6 +103,7 @@ impl ReplicaCounts {
     }
 
     /// Whether a write may have been waiting for a replica at this time or later.
+    #[cfg(feature = "runner")]
     pub(in crate::redis) fn were_awaited_since(&self, time: Instant) -> bool {
         locked(self.by_server.get()).iter().any(|(_, count)| count.awaited_until > Some(time))
     }

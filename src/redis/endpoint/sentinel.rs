@@ -333,7 +333,6 @@ impl Sentinels {
 }
 
 /// For a write that waits for replicas.
-#[cfg(feature = "runner")]
 impl Sentinels {
     /// If a Sentinel is replacing this server, how many replicas it lists.
     pub(in crate::redis) fn replicas_in_failover(&self, server: &Address) -> Option<u32> {

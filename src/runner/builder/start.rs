@@ -19,7 +19,7 @@ use crate::runner::leader::term::{CapacityPolicy, Chores};
 use crate::runner::model::{
     AnyTask, DeclaredSchedule, FailedTaskCallback, TasksByName, by_name, list_setters,
 };
-use crate::runner::settings::Settings;
+use crate::runner::settings::{Queue, Settings};
 use crate::runner::shared::callbacks::{CallbackQueue, EventCallbacks};
 use crate::runner::shared::schedule_watch::ScheduleWatch;
 use crate::runner::shared::timings::SharedReporter;
@@ -160,6 +160,10 @@ impl Builder {
         let results = BTreeMap::from_iter(kept.filter(|(_, ms)| *ms > 0));
         for queue in [&mut self.settings.queue].into_iter().chain(&mut self.settings.added_queues) {
             queue.results.clone_from(&results);
+            let name = queue.name_in(&self.group);
+            let names_it = |it: &str| Queue::named(it).name_in(&self.group) == name;
+            let tasks = known().filter(|task| task.queue().is_some_and(names_it));
+            queue.tasks = Vec::from_iter(tasks.map(|task| task.name().to_string()));
         }
         let redis = self.store.clone()?;
         let store = Arc::new(QueueStore::new(redis.clone(), &self.group, &self.settings.queue)?);

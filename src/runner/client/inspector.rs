@@ -199,6 +199,13 @@ impl Inspector {
         self.order(queue, |queue| queue.purge(states, cutoff, &mut progress))
     }
 
+    /// The queue that runners have declared for a task, if this user can find that out.
+    #[cfg(feature = "cli")]
+    pub(crate) fn queue_of(&self, task: &str) -> Option<String> {
+        let registry = self.client.with_session(|session| Ok(session.registry().read_or_empty())).ok()?;
+        registry.queue_of(task).map(str::to_owned)
+    }
+
     /// The cutoff with which a later purge spares the tasks that arrive from now on.
     #[cfg(feature = "cli")]
     pub(crate) fn purge_cutoff(&self, queue: &str) -> Result<u64, Error> {

@@ -20,7 +20,7 @@ use self::sharing::{CallBounds, MOST_BYTES, MOST_CALLS};
 use super::reply::decode;
 use crate::base::{Instant, os};
 use crate::redis::{
-    CallError, Connection, Deadline, Generation, REPLICA_WAIT, Reply, Request, Response, Usage, slot,
+    CONFIRMATION_LIMIT, CallError, Connection, Deadline, Generation, Reply, Request, Response, Usage, slot,
 };
 use crate::runner::threads::{StopSignal, map_in_parallel};
 
@@ -394,7 +394,7 @@ impl BoundedConnection {
         let is_client = matches!(self.borrow_limit.borrower, Borrower::Client);
         match lend(end) {
             Err(_) if is_client && self.pool.endpoint.has_awaited_replicas_since(began) => {
-                let loan = lend(end + REPLICA_WAIT)?;
+                let loan = lend(end + CONFIRMATION_LIMIT)?;
                 Ok((loan, end + began.elapsed()))
             }
             loan => Ok((loan?, end)),

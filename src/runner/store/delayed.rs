@@ -62,7 +62,7 @@ impl DelayedStore<'_> {
         let send_part = |sender: &mut PartSender<'_>, drafts: &[&DelayedDraft]| {
             // If a reply is lost, only a task with an idempotency key can safely be sent again.
             let has_idempotency_key = |draft: &DelayedDraft| draft.fingerprint.is_some();
-            let script = |drafts: &[&DelayedDraft]| dispatch_script(keys, set, due, drafts);
+            let script = |drafts: &[&DelayedDraft], _: Option<&str>| dispatch_script(keys, set, due, drafts);
             sender.send_repeating(drafts, MAX_TASKS_IN_SCRIPT, has_idempotency_key, script)
         };
         let read_reply = |draft: DelayedDraft, reply: Reply| {

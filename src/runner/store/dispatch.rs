@@ -17,7 +17,7 @@ use redis::{Cmd, Value};
 use self::ids::ID_STEP;
 use self::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
 use super::limits::dispatch::limited_script;
-use super::reply::{is_denied, malformed, parse_id, text};
+use super::reply::{bytes, is_denied, malformed, parse_id, text};
 use super::script::id_seed;
 use super::{QueueStore, Script, Session, script};
 use crate::base::{Instant, in_one_process, locked, log, millis};
@@ -96,9 +96,9 @@ impl TaskAdder<'_> {
 
         // The ids are `<ms>-<number>`, all with the same ms. This range is endless, so `next` always returns a number.
         let mut numbers = (first_number..).step_by(ID_STEP as usize);
-        let mut replies = sender.send(tasks, TASKS_IN_XADD, |tasks| {
-            let number = numbers.next().unwrap_or(first_number);
-            self.xadd(&format!("{ms}-{number}"), tasks[0])
+        let mut replies = sender.send(tasks, TASKS_IN_XADD, |tasks, kept_id| match kept_id {
+            None => self.xadd(&format!("{ms}-{}", numbers.next().unwrap_or(first_number)), tasks[0]),
+            Some(_) => self.dispatch_script(tasks, id_seed(), kept_id),
         });
 
         // The stream refuses an id if another producer has added a later one meanwhile. The script adds those tasks instead,
@@ -109,10 +109,7 @@ impl TaskAdder<'_> {
             locked(&self.store.ids).overtaken_at = Some(Instant::now());
             let new_replies = self.send_plain_by_script(sender, &refused_tasks);
             for (reply, new_reply) in refusals.into_iter().zip(new_replies) {
-                // After a failover, the later id can be that of the task itself.
-                let is_unknown = reply.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown);
-                *reply = new_reply
-                    .map_err(|error| if is_unknown { error.with_outcome(Outcome::Unknown) } else { error });
+                *reply = new_reply;
             }
         }
         replies
@@ -124,14 +121,16 @@ impl TaskAdder<'_> {
         let seed = id_seed();
         let may_run_scripts = locked(&self.store.ids).may_run_scripts(Instant::now());
         if may_run_scripts {
-            let replies = sender.send(tasks, MAX_TASKS_IN_SCRIPT, |tasks| self.dispatch_script(tasks, seed));
+            let replies = sender.send(tasks, MAX_TASKS_IN_SCRIPT, |tasks, kept_id| {
+                self.dispatch_script(tasks, seed, kept_id)
+            });
             if !replies.iter().all(is_script_denied) {
                 self.note_server_time(&replies, seed);
                 return replies;
             }
         }
 
-        let replies = sender.send(tasks, TASKS_IN_XADD, |tasks| self.xadd("*", tasks[0]));
+        let replies = sender.send(tasks, TASKS_IN_XADD, |tasks, _| self.xadd("*", tasks[0]));
         // XADD works where the script was denied. Remembering that saves the next dispatches the attempt.
         if may_run_scripts && replies.iter().any(Result::is_ok) {
             log::debug!(
@@ -162,7 +161,8 @@ impl TaskAdder<'_> {
         tasks: &[&PreparedTask],
         per_script: usize,
     ) -> Vec<Reply> {
-        let script = |tasks: &[&PreparedTask]| self.dispatch_script(tasks, id_seed());
+        let script =
+            |tasks: &[&PreparedTask], kept_id: Option<&str>| self.dispatch_script(tasks, id_seed(), kept_id);
         let has_idempotency_key = |task: &PreparedTask| task.fingerprint.is_some();
 
         let mut replies = Vec::new();
@@ -189,17 +189,19 @@ impl TaskAdder<'_> {
         command
     }
 
-    /// The script that adds these tasks. The first task decides which script that is.
-    fn dispatch_script(&self, tasks: &[&PreparedTask], seed: u32) -> Cmd {
+    /// The script that adds these tasks. The first task decides which script that is. Only a single task can keep an id.
+    fn dispatch_script(&self, tasks: &[&PreparedTask], seed: u32, kept_id: Option<&str>) -> Cmd {
         let first = tasks[0];
         let has_limits = !first.lanes.is_empty();
-        if has_limits {
+        let mut eval = if has_limits {
             limited_script(self.store, tasks)
-        } else if first.is_plain() {
+        } else if first.is_plain() && kept_id.is_none() {
             self.plain_script(tasks, seed)
         } else {
             self.once_script(tasks, seed)
-        }
+        };
+        eval.arg(kept_id);
+        eval
     }
 
     /// The call of `plain.lua`, which chooses ids for plain tasks and adds them. They all have the same headers.
@@ -257,8 +259,8 @@ pub(super) fn entry_id(task: &AnyTask, prepared: &PreparedTask, reply: Reply) ->
         return Err(duplicate(task));
     }
 
-    let Value::BulkString(id) = value else { return Err(failed(malformed())) };
-    String::from_utf8(id).map_err(|_| failed(malformed()))
+    let id = bytes(value).and_then(|id| String::from_utf8(id).ok());
+    id.ok_or_else(|| failed(malformed()))
 }
 
 impl PreparedTask {

@@ -1,5 +1,6 @@
-//! The stream's consumer group. This file creates it and deletes its consumers, and [`read_new`] reads new entries.
+//! The stream's consumer group. This file deletes its consumers, [`join`] creates it, and [`read_new`] reads new entries.
 
+mod join;
 mod missing_group;
 pub(super) mod pause;
 pub(super) mod pending;
@@ -11,11 +12,9 @@ use std::time::Duration;
 use super::reply::{lossy, unsigned};
 use super::{ChoreError, ChoreFence, QueueKeys, Script, Session, script};
 use crate::base::millis;
-use crate::redis::{CallError, ErrorCode};
-use crate::runner::error::Error;
+use crate::redis::CallError;
 
 const OTHER_GROUPS: Script = script!("fetch/other_groups");
-const CREATE_GROUP: Script = script!("fetch/create_group");
 const DELETE_CONSUMER: Script = script!("fetch/delete_consumer");
 const DELETE_IDLE_CONSUMERS: Script = script!("fetch/delete_idle_consumers");
 
@@ -25,18 +24,6 @@ pub(crate) struct ConsumerGroupStore<'a> {
 }
 
 impl ConsumerGroupStore<'_> {
-    /// Creates the consumer group. Returns `false` if it already exists.
-    pub(crate) fn create(&mut self) -> Result<bool, Error> {
-        let QueueKeys { stream, group, .. } = self.session.keys;
-        match self.session.send(stream, &CREATE_GROUP.eval_with(&[stream], &[group])) {
-            Ok(_) => Ok(true),
-            Err(error) if error.code() == Some(ErrorCode::BusyGroup) => Ok(false),
-            Err(error) => {
-                Err(Error::call(format!("create the group {group:?} of the stream {stream:?}"), error))
-            }
-        }
-    }
-
     /// The names of the stream's other consumer groups.
     pub(super) fn others(&mut self) -> Result<Vec<String>, CallError> {
         let QueueKeys { stream, group, .. } = self.session.keys;

@@ -46,7 +46,7 @@ impl RegistryStore<'_> {
 
     /// Reads the registry for a caller that can do without it. So this gets only a part of the time, and a failure counts as an
     /// empty registry.
-    pub(super) fn read_or_empty(&mut self) -> Registry {
+    pub(crate) fn read_or_empty(&mut self) -> Registry {
         // A registration without queues only reads, and respects a producer's ACL.
         let reply = self.send_registration(self.session.call_limit() / 4, &client_registration(&[]));
         self.parse(reply, "read").unwrap_or_default()

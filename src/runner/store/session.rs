@@ -112,8 +112,9 @@ impl Session<'_> {
     /// Sends a script that may be repeated, and waits until the replicas have its writes: at least this many.
     pub(super) fn send_to_replicas(&mut self, key: &str, eval: &Cmd, replicas: u32) -> Reply {
         // The request has one command, and so one reply.
+        let request = || Request::one(key, eval);
         self.connection
-            .send_durably(&Request::one(key, eval), replicas, || (), |replies| replies)
+            .send_durably(&request(), replicas, || (), |replies| replies, |_| request())
             .swap_remove(0)
     }
 

@@ -97,6 +97,17 @@ fn a_slow_record_does_not_count_against_the_heartbeat() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_job_with_a_short_ttl_goes_on_once_a_replica_has_died() {
+    let servers = harness::Replicas::start(1);
+    let builder = long_lease(&servers.master.url(), "report").ttl(3000 * MS).wait(1000 * MS);
+    let (_elector, runs) = start(builder, 1000 * MS);
+    runs.recv_timeout(CAP).expect("the job runs");
+    servers.cut(0);
+    (0..3).for_each(|_| runs.recv_timeout(CAP).expect("it runs again"));
+}
+
+#[test]
 fn a_result_is_recorded_during_a_stop_once_redis_is_back() {
     let (server, gate) = (Server::start(), Gate::new());
     let (proxy, passing) = (Proxy::to(&server), gate.clone());

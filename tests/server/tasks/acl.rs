@@ -288,8 +288,8 @@ fn a_user_who_lacks_a_right_of_the_election_loses_no_failed_task() {
 
 #[test]
 fn without_wakes_all_is_done() {
-    let server = Server::start();
     for right in OF_WAKES {
+        let server = Server::start();
         let limited = Limited::new(&server, right, &without(right));
         let runner = limited.start();
         let refused = limited.dispatch();

@@ -5,6 +5,7 @@ use std::thread;
 use harness::replicas::{acknowledge, ok};
 use harness::warnings::warnings;
 use harness::{Replicas, in_own_process};
+use taskrunner::election::{JobControl, control_job};
 use taskrunner::runner::{Client, Context, Schedule, Task, TaskResult, TaskRunner};
 
 use super::*;
@@ -71,6 +72,41 @@ fn each_kind_of_write_returns_only_once_all_replicas_have_it() -> TaskResult {
 }
 
 #[test]
+fn a_checkpoint_and_an_order_for_a_job_return_only_once_the_replica_has_them() -> TaskResult {
+    let servers = Replicas::start(1);
+    let (server, url) = (&servers.master, servers.master.url());
+    let ((done, results), (go, may_go)) = (unbounded(), unbounded());
+    let assert_waits = |call: &(dyn Fn() + Sync)| {
+        eventually(CAP, || acknowledge(server, 1).then_some(()).ok_or("the replica lags"));
+        servers.cut(0);
+        thread::scope(|scope| {
+            scope.spawn(call);
+            wait_until_blocked(server);
+            assert!(results.is_empty());
+            servers.heal(0);
+        });
+        assert_eq!(results.recv_timeout(CAP), Ok(true));
+    };
+
+    let saved = done.clone();
+    let save = move |context: &Context, _| -> TaskResult {
+        may_go.recv_timeout(CAP)?;
+        Ok(saved.send(context.save_checkpoint(&1).is_ok())?)
+    };
+    let runner = TaskRunner::builder(&url, "g").call_limit(CAP).task(plain(), save).start()?;
+    plain().dispatch(runner.client(), &1)?;
+    assert_waits(&|| go.send(()).expect("it listens"));
+
+    let term = eventually(CAP, || {
+        server.command(&["KEYS", "{taskrunner:leader:*}:term"]).list().first().cloned().ok_or("no term")
+    });
+    server.command(&["HSET", term.text(), "paused", "1000000"]);
+    let resume = || control_job(url.as_str(), "g", JobControl::Resume).is_ok_and(|is_sent| is_sent);
+    assert_waits(&|| done.send(resume()).expect("it listens"));
+    Ok(())
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_replica_that_hangs_costs_one_pause_and_counts_again_once_it_has_caught_up() {
     in_own_process(|| {
@@ -118,7 +154,7 @@ fn a_server_that_refuses_to_wait_takes_tasks_and_the_log_says_once_what_that_ris
             ok(&servers.master, &[&["ACL", "SETUSER", "default"], &rights[..]].concat());
             let client = client(&servers.master.url());
             (0..5).for_each(|number| _ = plain().dispatch(&client, &number).expect("it succeeds"));
-            assert_eq!(logged.with("a failover can lose the latest tasks").len(), number + 1, "{rights:?}");
+            assert_eq!(logged.with("a failover can lose the latest ones").len(), number + 1, "{rights:?}");
         }
     });
 }

@@ -225,9 +225,42 @@ fn tasks_that_were_handed_back_run_before_newer_ones() {
 }
 
 #[test]
-fn groups_that_delete_each_others_tasks_both_warn() {
+fn a_new_group_leaves_a_stream_alone_while_it_and_another_would_lose_tasks() -> taskrunner::runner::TaskResult
+{
+    for (first_deletes, second_deletes) in [(true, true), (true, false), (false, true)] {
+        let fixture = QueueFixture::new("second");
+        let ((first, first_runs), (second, second_runs)) = (noting::<u32>(), noting::<u32>());
+        let owner = TaskRunner::builder(fixture.server.url(), "first").call_limit(CAP);
+        let owner = owner.queue(fixture.queue().delete_on_ack(first_deletes)).task("note", first).start()?;
+        fixture.wait_for_blocked_fetcher();
+        let _late = fixture
+            .builder()
+            .queue(fixture.queue().delete_on_ack(second_deletes))
+            .task("note", second)
+            .start()?;
+        fixture.wait_for_error(ErrorKind::Permanent, r#"because group "first" does"#);
+        fixture.fill(50);
+        (0..50).try_for_each(|_| first_runs.recv_timeout(CAP).map(drop))?;
+        assert!(second_runs.is_empty());
+
+        // The first group last used the queue long ago.
+        owner.stop(CAP)?;
+        let entry = fixture.server.command(&["HGET", "taskrunner:first:queues", STREAM]);
+        let (_, rest) = entry.text().split_once(' ').expect("a time");
+        fixture.server.command(&["HSET", "taskrunner:first:queues", STREAM, &format!("1 {rest}")]);
+        fixture.fill(1);
+        second_runs.recv_timeout(CAP)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn groups_that_already_delete_each_others_tasks_both_warn() {
     in_own_process(|| {
         let (warnings, fixture) = (warnings(), QueueFixture::new("shared"));
+        for group in ["staging", "prod"] {
+            fixture.server.command(&["XGROUP", "CREATE", STREAM, group, "0", "MKSTREAM"]);
+        }
         let start = |group| {
             TaskRunner::builder(fixture.server.url(), group)
                 .call_limit(CAP)

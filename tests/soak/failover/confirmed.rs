@@ -2,12 +2,13 @@
 
 #![allow(clippy::print_stderr, reason = "the tests print their measurements")]
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use harness::replicas::ok;
 use harness::sentinels::MASTER;
 use harness::{Proxy, Replicas, Sentinels};
-use taskrunner::runner::{Client, Error, Schedule, Task};
+use taskrunner::runner::{Client, Error, Schedule, Task, TaskQuery, TaskState};
 
 use super::planned::wait_until_demotion_is_known;
 use super::*;
@@ -198,4 +199,41 @@ fn a_unique_task_that_survives_a_failover_unconfirmed_is_no_duplicate_and_is_the
     for id in ids {
         assert!(client.inspector().task(client.queue_name(), &id).expect("it answers").is_some());
     }
+}
+
+#[test]
+fn a_task_that_is_sent_to_the_new_primary_keeps_its_id() {
+    let servers = Sentinels::with_replicas(3, 1);
+    let client = connect(&servers.url());
+    write(Kind::Plain, "", &client, 0).expect("it succeeds");
+    let task = Task::<u64>::new;
+    let tasks = [
+        task("plain"),
+        task("unique").unique(HOUR),
+        task("limited").concurrency_by(1, u64::to_string),
+        task("coalescing").coalesce_by(u64::to_string),
+    ];
+    // The replica stops following, but stays fit for a promotion.
+    ok(servers.server(1), &["CONFIG", "SET", "masterauth", "wrong"]);
+    assert_eq!(servers.server(1).command(&["CLIENT", "KILL", "TYPE", "master"]).int(), 1);
+
+    let ids_at = |url: &str| {
+        let client = connect(url);
+        let page = client.inspector().list(client.queue_name(), &TaskQuery::new(TaskState::Waiting));
+        BTreeSet::from_iter(page.expect("it answers").tasks.into_iter().map(|task| task.id))
+    };
+    let old = servers.server(0).url();
+    let first_ids = thread::scope(|scope| {
+        let calls = tasks.each_ref().map(|task| scope.spawn(|| task.dispatch(&client, &1)));
+        let ids = eventually(CAP, || {
+            Some(ids_at(&old)).filter(|ids| ids.len() == 5).ok_or("they have not arrived")
+        });
+        assert_eq!(servers.server(1).command(&["XLEN", "shop:queue"]).int(), 1);
+        ok(servers.sentinel(0), &["SENTINEL", "FAILOVER", MASTER]);
+        for call in calls {
+            assert!(ids.contains(&call.join().expect("no panic").expect("it succeeds")));
+        }
+        ids
+    });
+    assert_eq!(ids_at(&servers.url()), first_ids);
 }

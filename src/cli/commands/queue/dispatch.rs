@@ -13,8 +13,18 @@ use crate::cli::output::{CliError, Format, JsonObject, io_error, usage};
 use crate::runner::{AnyTask, Dispatch, Dispatched, Error, ErrorKind};
 
 pub(super) fn run(options: &DispatchOptions, console: &Console) -> Result<(), CliError> {
-    let target =
+    let mut target =
         Target::with_builder(&options.target, builder(&options.target.target)?.task(options.task.as_str()))?;
+    // Each queue counts a task's limits separately, so in another they would apply twice.
+    if !options.target.names_queue()
+        && let Some(queue) = target.inspector.queue_of(&options.task)
+    {
+        let declared = target.client.for_queue(&queue).map_err(usage)?;
+        // The declaration of a queue that has been retired stays in Redis.
+        if !declared.stats().is_ok_and(|stats| stats.instances > 0 && stats.queue_workers == 0) {
+            target.client = declared;
+        }
+    }
     target.refuse_dead_letter_stream()?;
     let (dispatch, format) = (prepare(&target, options)?, options.target.format);
     if options.payload == "-" {

@@ -64,7 +64,6 @@ pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliEr
             counted(held, "task")
         ));
     }
-    // An incomplete purge still succeeds: a user may be confined to its own queue on purpose.
     let gap = purged.gap();
     if let Some(gap) = &gap {
         console.note(&format!("the purge is incomplete: {gap}"));
@@ -76,7 +75,8 @@ pub(super) fn run(options: &PurgeOptions, console: &Console) -> Result<(), CliEr
             .field("complete", gap.is_none())
             .end(),
         Format::Text => format!("deleted {} from {}", counted(purged.deleted, "task"), target.describe()),
-    }])
+    }])?;
+    gap.map_or(Ok(()), |_| Err(CliError::Status(1)))
 }
 
 /// How many tasks a purge would delete in each state.

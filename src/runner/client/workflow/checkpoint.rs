@@ -7,7 +7,7 @@ use crate::runner::client::context::Context;
 use crate::runner::client::payload::to_limited_json;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Progress, read_json};
-use crate::runner::store::RunUpdate;
+use crate::runner::store::{RunUpdate, Session};
 
 const MAX_CHECKPOINT_BYTES: usize = 64 << 10;
 
@@ -103,10 +103,14 @@ impl Context {
         }
 
         let (client, fetched) = (self.client().for_queue(self.queue())?, &self.entry);
+        // Progress is only shown, so it need not survive a failover.
+        let is_checkpoint = matches!(update, RunUpdate::Checkpoint(_));
+        let save =
+            |session: &mut Session<'_>| session.runs().save(fetched.entry(), &fetched.batch.consumer, update);
         if !fetched.is_foreign()
-            && client.with_session(|session| {
-                session.runs().save(fetched.entry(), &fetched.batch.consumer, update)
-            })?
+            && client.with_session(
+                |session| if is_checkpoint { session.confirming(save) } else { save(session) },
+            )?
         {
             return Ok(());
         }

@@ -12,14 +12,8 @@ use super::BoundedConnection;
 use super::pool::Borrower;
 use crate::base::Instant;
 use crate::redis::{
-    Connection, Deadline, Demand, Outcome, REPLICA_WAIT, Reply, Request, Response, Unconfirmed, Wait,
+    CONFIRMATION_LIMIT, Connection, Deadline, Demand, Outcome, Reply, Request, Response, Unconfirmed, Wait,
 };
-
-/// A script's reply for a task that was sent again and has found its own unique lock.
-const SURVIVED: &str = "SURVIVED";
-
-/// The longest time from a write's reply to its confirmation. An idle server notices a time limit only every 100 ms.
-const CONFIRMATION_LIMIT: Duration = REPLICA_WAIT.saturating_add(Duration::from_millis(500));
 
 impl BoundedConnection {
     /// Sets whether every call waits for the replicas, and returns the setting before.
@@ -32,23 +26,25 @@ impl BoundedConnection {
     ///
     /// One command may do several writes, so `split` turns the commands' replies into one for each write. Without a
     /// confirmation, each becomes an error with an unknown outcome, except errors and nils (nothing was written).
+    /// `resend` gets the former primary's replies, and returns the request for the new one.
     pub(in crate::runner::store) fn send_durably(
         &mut self,
         request: &Request,
         demanded: u32,
         meanwhile: impl FnOnce(),
         split: impl Fn(Vec<Reply>) -> Vec<Reply>,
+        resend: impl FnOnce(&[Reply]) -> Request,
     ) -> Vec<Reply> {
         let (replies, mut result) = self.write(self.call_limit, request, demanded, meanwhile);
         let mut replies = split(replies);
 
         if result.as_ref().is_err_and(|unconfirmed| unconfirmed.has_moved) {
             let repeats;
-            (repeats, result) = self.write(self.call_limit, request, demanded, || ());
+            (repeats, result) = self.write(self.call_limit, &resend(&replies), demanded, || ());
             for (reply, repeat) in replies.iter_mut().zip(split(repeats)) {
                 *reply = match repeat {
-                    Ok(Value::SimpleString(status)) if status == SURVIVED => continue,
-                    // The first one may have reached the new primary.
+                    // The first one may have reached the new primary, so neither a nil nor an error proves that it is missing.
+                    Ok(Value::Nil) if reply.is_err() => continue,
                     repeat => repeat.map_err(|error| error.with_outcome(Outcome::Unknown)),
                 };
             }

@@ -122,7 +122,7 @@ impl UniqueDispatch<'_> {
         let keys = self.session.keys;
         let (idempotency_keys, _) = keys.idempotency_keys([Some(fingerprint)]);
         // An idempotency key has two keys in Redis: its own, and the one that formats 4 and 5 stored.
-        let script = |_: &[()]| RECALL.eval(&[&idempotency_keys[0], &idempotency_keys[1]]);
+        let script = |_: &[()], _: Option<&str>| RECALL.eval(&[&idempotency_keys[0], &idempotency_keys[1]]);
 
         let end = Instant::now() + self.quarters(2);
         // The lookup needs what `PartSender` does for a dispatch: repeat the call while its outcome is unknown, and wait

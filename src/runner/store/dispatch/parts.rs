@@ -12,7 +12,7 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::AnyTask;
 use crate::runner::store::BoundedConnection;
 use crate::runner::store::connection::USAGE;
-use crate::runner::store::reply::malformed;
+use crate::runner::store::reply::{malformed, text};
 
 /// How many tasks are sent together.
 pub(crate) const MAX_TASKS_IN_PART: usize = 1000;
@@ -114,19 +114,21 @@ impl<'a> PartSender<'a> {
     /// Sends one command for every `per_command` tasks, all in one round trip, and returns a reply for each task.
     ///
     /// A command must reply with a list that has a value for each of its tasks, or with just the value for a single task.
+    /// After a failover, each task is sent again by itself, and `command` gets any id that the former primary has given it.
     pub(crate) fn send<T>(
         &mut self,
         tasks: &[T],
         per_command: usize,
-        mut command: impl FnMut(&[T]) -> Cmd,
+        mut command: impl FnMut(&[T], Option<&str>) -> Cmd,
     ) -> Vec<Reply> {
         let mut request = Request::about(self.key);
         for chunk in tasks.chunks(per_command) {
-            request.add(&command(chunk));
+            request.add(&command(chunk, None));
         }
 
         // Turns one reply for each command into one for each task.
         let split_replies = |replies: Vec<Reply>| {
+            let per_command = if replies.len() == tasks.len() { 1 } else { per_command };
             let by_command = replies.into_iter().zip(tasks.chunks(per_command));
             by_command.flat_map(|(reply, chunk)| split_reply(reply, chunk.len())).collect()
         };
@@ -135,7 +137,14 @@ impl<'a> PartSender<'a> {
                 meanwhile();
             }
         };
-        self.connection.send_durably(&request, self.replicas, meanwhile, split_replies)
+        let resend = |replies: &[Reply]| {
+            let mut request = Request::about(self.key);
+            for (task, reply) in tasks.chunks(1).zip(replies) {
+                request.add(&command(task, reply.as_ref().ok().and_then(text)));
+            }
+            request
+        };
+        self.connection.send_durably(&request, self.replicas, meanwhile, split_replies, resend)
     }
 
     /// Like [`send`](Self::send), but sends a repeatable task again while its outcome is unknown, for two call
@@ -145,7 +154,7 @@ impl<'a> PartSender<'a> {
         tasks: &[T],
         per_command: usize,
         is_repeatable: impl Fn(T) -> bool,
-        mut command: impl FnMut(&[T]) -> Cmd,
+        mut command: impl FnMut(&[T], Option<&str>) -> Cmd,
     ) -> Vec<Reply> {
         let deadline = Instant::now() + 2 * self.connection.call_limit();
         let mut replies = self.send(tasks, per_command, &mut command);

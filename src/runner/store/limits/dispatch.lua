@@ -2,8 +2,8 @@
 -- KEYS: those of `queue`; then the idempotency keys, and both keys of each unique lock.
 -- ARGV: a seed for ids, the number of idempotency keys, and their window in ms; then a MessagePack list with, for each
 -- task, a list of its fields (the message first), its lane list, and if it is unique, the value of its lock and for how
--- many ms that lasts.
--- Returns each task's id, `SURVIVED`, or nil if another task holds its lock.
+-- many ms that lasts. A single task that is sent again after a failover is followed by the id that it keeps.
+-- Returns each task's id, or nil if its lock is held.
 --#include "../dispatch/idempotency.lua"
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
@@ -14,16 +14,16 @@ local queue = {
   stream = KEYS[1], limits = KEYS[2], lanes = KEYS[3], tasks = KEYS[4], held = KEYS[5], timers = KEYS[6], checks = KEYS[7],
   seed = ARGV[1],
 }
-local sent_count, window, packed = tonumber(ARGV[2]), ARGV[3], ARGV[4]
+local sent_count, window, packed, kept_id = tonumber(ARGV[2]), ARGV[3], ARGV[4], ARGV[5]
 local sent_keys, lock_keys = slice(KEYS, 8, 7 + sent_count), slice(KEYS, 8 + sent_count)
 
 local limits, idempotency, tasks = open_limits(queue), open_idempotency(sent_keys, window), cmsgpack.unpack(packed)
 -- First, so that a server that is out of memory refuses the tasks.
 check_access(limits.keys.held, 'ZADD')
-local ids, locks = limits.reserve_ids(#tasks), {}
+local ids, locks = kept_id and {kept_id} or limits.reserve_ids(#tasks), {}
 for i, task in ipairs(tasks) do
   local shared_lock, scoped_lock, fields, lanes, value, lasts = lock_keys[2 * i - 1], lock_keys[2 * i], unpack(task)
-  local first_id = idempotency.first_id(i)
+  local first_id = idempotency.first_id(i) or kept_id ~= nil and limits.task(kept_id) and kept_id
   local lock, is_taken
   if value and not first_id and not locks[scoped_lock] then lock, is_taken = choose_lock(shared_lock, scoped_lock, value) end
   if lock and not is_taken or not (first_id or value) then
@@ -33,7 +33,7 @@ for i, task in ipairs(tasks) do
     if lock and not next(locks) then redis.call('SET', lock, value, 'XX', 'PX', lasts) end
     if lock then locks[scoped_lock] = {lock, value, 'PX', lasts} end
   else
-    ids[i] = first_id or lock and SURVIVED or false
+    ids[i] = first_id or lock and kept_id or false
   end
 end
 limits.commit()

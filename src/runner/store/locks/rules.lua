@@ -21,9 +21,6 @@ local function lock_holder(key)
   return nil
 end
 
--- The reply for a task that finds its own lock: it was sent again after a failover, which has kept it.
-local SURVIVED = {ok = 'SURVIVED'}
-
 -- Chooses the key for a lock with this value: the shared one, or the scoped one if another scope holds the shared one.
 -- Returns that key, and whether an earlier attempt has already set it. If the task is a duplicate, the key is nil, and the
 -- second result means nothing.

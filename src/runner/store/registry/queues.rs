@@ -46,6 +46,9 @@ struct RegisteredOptions {
     /// For how many ms results are kept, by the task's name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     results: BTreeMap<String, u64>,
+    /// The tasks that name this queue.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    tasks: Vec<String>,
     /// If finished tasks are kept: for at most how many ms, and at most how many.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     finished: Option<(Option<u64>, Option<u64>)>,
@@ -95,6 +98,14 @@ impl Registry {
     /// A queue's weight, priority and cap, as a runner last registered them.
     pub(crate) fn share(&self, name: &str) -> Option<WorkerShare> {
         self.queues.get(name)?.options.as_ref()?.share
+    }
+
+    /// The queue that runners have declared for a task. If they disagree, it is the one that was used last.
+    #[cfg(feature = "cli")]
+    pub(crate) fn queue_of(&self, task: &str) -> Option<&str> {
+        let has_it = |options: &RegisteredOptions| options.tasks.iter().any(|name| name == task);
+        let queues = self.queues.iter().filter(|(_, queue)| queue.options.as_ref().is_some_and(has_it));
+        queues.max_by_key(|(_, queue)| queue.used_ms).map(|(name, _)| name.as_str())
     }
 
     pub(crate) fn has_several_queues(&self) -> bool {
@@ -185,6 +196,7 @@ impl RegisteredOptions {
             dead_max_count: dead_letters.max_count,
             spares_format_1: dead_letters.spares_format_1,
             results: queue.results.clone(),
+            tasks: queue.tasks.clone(),
             finished: queue.finished.map(|finished| (finished.max_age.map(millis), finished.max_count)),
             share: (queue.max_workers.is_some() || !settings.added_queues.is_empty()).then_some(share),
         }

@@ -3,6 +3,7 @@
 -- ARGV: how many at most.
 -- Returns their names.
 --#include "../../../lua/time.lua"
+--#include "../includes/access.lua"
 --#include "records.lua"
 
 local hash, expiries = KEYS[1], KEYS[2]
@@ -16,7 +17,11 @@ local records, expired_batches = open_records(hash, expiries), 0
 for _, name in ipairs(names) do
   if string.find(name, '^final:') then expired_batches = expired_batches + 1 end
 end
-if expired_batches > 0 then records.count_unfinished(-expired_batches) end
+if expired_batches > 0 then
+  -- A deletion comes first, so that this works on a full server.
+  check_access(hash, 'HDEL')
+  records.count_unfinished(-expired_batches)
+end
 redis.call('HDEL', hash, unpack(names))
 redis.call('ZREM', expiries, unpack(names))
 records.commit()

@@ -70,7 +70,7 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
             put_back(task, pause, "it waits for another task with its unique key", None);
         }
         Ok(None) if owed_value.is_none() => {
-            instance.reassign(queue, task.fetched.clone(), NextInstance::AnyAfterDelay)
+            instance.reassign(queue, task.fetched.clone(), NextInstance::AnyAfterDelay);
         }
         Ok(None) => {
             let what = format!(

@@ -104,9 +104,10 @@ fn miss_three(fixture: &QueueFixture, name: &str) {
     set_done(fixture, name, SystemTime::now() - 3 * distant_interval());
 }
 
-fn writes(server: &Server) -> String {
+fn writes(server: &Server) -> u64 {
     let info = server.command(&["INFO", "persistence"]);
-    info.text().lines().find(|line| line.starts_with("rdb_changes")).expect("a count").to_owned()
+    let count = info.text().lines().find_map(|line| line.strip_prefix("rdb_changes_since_last_save:"));
+    count.and_then(|count| count.parse().ok()).expect("a count")
 }
 
 /// Sets, changes, pauses, runs, resumes and removes a schedule.
@@ -168,7 +169,7 @@ fn it_works_with_the_numbers_of_lua_54() -> TaskResult {
 }
 
 #[test]
-fn a_repeat_writes_nothing_and_only_a_new_timing_starts_from_now() -> TaskResult {
+fn a_repeat_changes_nothing_and_only_a_new_timing_starts_from_now() -> TaskResult {
     let fixture = QueueFixture::new("set-again");
     let client = fixture.client().connect()?;
     client.set_schedule(note(), "old", rarely("ada"))?;
@@ -177,7 +178,8 @@ fn a_repeat_writes_nothing_and_only_a_new_timing_starts_from_now() -> TaskResult
 
     let before = writes(&fixture.server);
     client.set_schedule(note(), "old", rarely("ada"))?;
-    assert_eq!(writes(&fixture.server), before);
+    // It only sets and deletes a field, so that WAIT has a write to wait for.
+    assert_eq!(writes(&fixture.server), before + 2);
 
     client.set_schedule(note(), "new", rarely("ada").missed(Missed::All))?;
     let changed = info(&client, "ada");

@@ -145,17 +145,17 @@ fn task_ids_and_dead_letter_ids_are_never_confused() {
 fn a_purge_that_may_not_read_another_queues_outbox_says_that_it_is_incomplete() {
     let shop = Shop::new();
     shop.dispatch("mail 1 --queue urgent");
-    let purge = |options: &str| {
+    let purge = |options: &str, status| {
         shop.dispatch("mail 2 --queue bulk");
-        shop.run(&format!("purge --yes --queue bulk {options}")).exits(0)
+        shop.run(&format!("purge --yes --queue bulk {options}")).exits(status)
     };
-    let json = || json_lines(&purge("--format json").0).remove(0);
-    assert_eq!(json()["complete"], true);
-    assert!(!purge("").1.contains("incomplete"));
+    let json = |status| json_lines(&purge("--format json", status).0).remove(0);
+    assert_eq!(json(0)["complete"], true);
+    assert!(!purge("", 0).1.contains("incomplete"));
 
     shop.0.command(&["ACL", "SETUSER", "default", "resetkeys", "~*taskrunner:*", "~*shop:bulk*"]);
-    assert_eq!(json(), json!({"deleted": 1, "queue": "bulk", "running": 0, "complete": false}));
-    assert_has(&purge("").1, &["incomplete", "\"urgent\""]);
+    assert_eq!(json(1), json!({"deleted": 1, "queue": "bulk", "running": 0, "complete": false}));
+    assert_has(&purge("", 1).1, &["incomplete", "\"urgent\""]);
     // No follow-up is on its way to the dead letters.
-    assert!(!purge("--state dead").1.contains("incomplete"));
+    assert!(!purge("--state dead", 0).1.contains("incomplete"));
 }

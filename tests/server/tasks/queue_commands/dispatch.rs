@@ -90,3 +90,21 @@ fn a_debounced_task_is_shown_with_its_key_and_its_times() {
     let limit = &shop.json(&show)[0]["limit"];
     assert_eq!([&limit["debounce_ms"], &limit["debounce_max_ms"]], [3_600_000, 7_200_000]);
 }
+
+#[test]
+fn a_task_goes_to_the_queue_that_its_workers_have_declared_unless_the_command_names_one() {
+    let shop = Shop::new();
+    let runner = shop
+        .instance()
+        .task(Task::new("mail").queue("urgent"), noting::<u32>().0)
+        .start()
+        .expect("it starts");
+    let queue = |arguments: &str| shop.json(&format!("dispatch {arguments}")).remove(0)["queue"].clone();
+    eventually(CAP, || (queue("mail 1") == "urgent").then_some(()).ok_or("the default queue"));
+    assert_eq!([queue("mail 1 --queue queue"), queue("other 1")], ["queue"; 2]);
+
+    // A later release has no such queue.
+    runner.stop(CAP).expect("it stops");
+    let _runner = TaskRunner::builder(shop.0.url(), "shop").call_limit(CAP).start().expect("it starts");
+    eventually(CAP, || (queue("mail 1") == "queue").then_some(()).ok_or("the retired queue"));
+}

@@ -162,19 +162,20 @@ fn purge_asks_for_the_queues_name_on_a_terminal() {
 }
 
 #[test]
-fn a_purge_says_whether_it_was_complete_and_succeeds_either_way() {
+fn a_purge_says_whether_it_was_complete() {
     let redis = Redis::start();
     let client =
         Client::builder(redis.url(), "example").call_limit(LIMIT).task("mail").connect().expect("a client");
     for queue in ["urgent", "bulk"] {
         client.prepare("mail").queue(queue).send("ada").expect("a dispatch");
     }
-    let purge = || redis.answers("queue purge --group example --queue bulk --yes --format json", 0).json();
-    wait_until(|| purge()["complete"] == true);
+    let purge = "queue purge --group example --queue bulk --yes --format json";
+    wait_until(|| redis.answers(purge, 0).json()["complete"] == true);
 
     // The other queue's outbox may have follow-ups for this one.
     redis.command("ACL SETUSER default resetkeys ~*taskrunner:* ~*example:bulk*");
-    assert_json(&purge(), json!({"deleted": 0, "queue": "bulk", "complete": false}));
+    let incomplete = redis.cli(purge).spawn().exits(1).json();
+    assert_json(&incomplete, json!({"deleted": 0, "queue": "bulk", "complete": false}));
 }
 
 #[test]
