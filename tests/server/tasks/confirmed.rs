@@ -12,6 +12,8 @@ use super::*;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
+type Write<'a> = &'a (dyn Fn() -> Result<(), Error> + Sync);
+
 fn plain() -> Task<u32> {
     Task::new("plain")
 }
@@ -39,7 +41,7 @@ fn each_kind_of_write_returns_only_once_all_replicas_have_it() -> TaskResult {
     let schedule = || Schedule::every(HOUR).name("hourly");
     let inspector = client.inspector();
 
-    let writes: [(&str, &(dyn Fn() -> Result<(), Error> + Sync)); 11] = [
+    let writes: [(&str, Write<'_>); 11] = [
         ("a task", &|| plain().dispatch(&client, &1).map(drop)),
         ("many", &|| plain().dispatch_many(&client, 0..2500).into_iter().try_for_each(|it| it.map(drop))),
         ("a unique task", &|| Task::<u32>::new("unique").unique(HOUR).dispatch(&client, &1).map(drop)),
