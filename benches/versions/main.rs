@@ -17,21 +17,21 @@ use harness::bench::proxy;
 use harness::bench::release;
 use harness::bench::report::Goal::{self, AtLeast, AtMost};
 use harness::bench::report::{self, median, number, percentile};
+use harness::replicas::wait_for_replicas;
 use taskrunner::runner::{Builder, Context, Queue, Task, TaskRunner};
 
 const MESSAGE: &str = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":0,"task_name":"nop","payload":{"number":1234567}}"#;
 const PAIRS: usize = 15;
 /// A drain's rate varies almost twofold from trial to trial, so its median needs more pairs.
 const DRAIN_PAIRS: usize = 80;
-/// The label, the kind of trial, its number of tasks, and the lowest ratio to an earlier commit. Dispatches pay
-/// for a script that chooses ids.
+/// The label, the kind of trial, its number of tasks, and the lowest ratio to an earlier commit.
 const RATES: [(&str, &str, u32, f64); 6] = [
     ("tasks/s under a limit of 1 for each of 100 keys", "limits", 20_000, 0.95),
     ("tasks/s in a batch, with results and follow-ups", "workflows", 40_000, 0.95),
-    ("single dispatches/s", "single", 5000, 0.8),
+    ("single dispatches/s", "single", 5000, 0.97),
     ("the same to 100 coalescing keys", "coalescing", 5000, 0.95),
-    ("tasks/s dispatched in bulk", "bulk", 200_000, 0.6),
-    ("the same with similar payloads of 1.5 kB", "bulk-large", 50_000, 0.6),
+    ("tasks/s dispatched in bulk", "bulk", 200_000, 0.97),
+    ("the same with similar payloads of 1.5 kB", "bulk-large", 50_000, 0.97),
 ];
 
 /// A program, the kind of its trial, and the number of tasks.
@@ -61,6 +61,7 @@ fn main() -> ExitCode {
     if let Some((commit, old)) = old {
         report::header(&["figure", &commit, "this build", "ratio (lowest to highest)"]);
         compare_builds(&server, &old, &new);
+        compare_with_replica(&old, &new);
     }
     report::header(&["figure", "baseline", "measured", "ratio (lowest to highest)"]);
     compare_loads(&server, &new);
@@ -71,7 +72,7 @@ fn main() -> ExitCode {
 fn compare_builds(server: &Server, old: &Path, new: &Path) {
     let both = |kind, tasks| pairs(server, PAIRS, [(old, kind, tasks), (new, kind, tasks)]);
     let drain = pairs(server, DRAIN_PAIRS, [(old, "drain", 100_000), (new, "drain", 100_000)]);
-    row("no-op tasks/s", &drain, 0, Some(AtLeast(0.95)));
+    row("no-op tasks/s", &drain, 0, Some(AtLeast(0.97)));
     // Ten times as large fetches take about 2.5 MB more at full speed.
     row("peak heap and stacks meanwhile, kB", &drain, 3, Some(AtMost(2.5)));
     row("the same with the program's code, kB", &drain, 1, None);
@@ -80,6 +81,15 @@ fn compare_builds(server: &Server, old: &Path, new: &Path) {
     }
     row("pickup, µs", &both("pickup", 300), 0, Some(AtMost(1.1)));
     row("the same with 1 ms added to the round trip", &both("pickup-remote", 300), 0, Some(AtMost(1.1)));
+}
+
+fn compare_with_replica(old: &Path, new: &Path) {
+    let primary = Server::with(&["--repl-diskless-sync-delay", "0"]);
+    let _replica = Server::with(&["--replicaof", "127.0.0.1", &primary.port().to_string()]);
+    wait_for_replicas(&primary, 1);
+    let both = |kind, tasks| pairs(&primary, PAIRS, [(old, kind, tasks), (new, kind, tasks)]);
+    row("single dispatches/s with a replica", &both("single", 5000), 0, None);
+    row("tasks/s dispatched in bulk with a replica", &both("bulk", 200_000), 0, Some(AtLeast(0.7)));
 }
 
 fn compare_loads(server: &Server, program: &Path) {
@@ -167,9 +177,12 @@ fn run(server: &Server, (program, kind, tasks): Trial<'_>) -> Figures {
     tenths.iter().for_each(|(stream, tenths)| fill(server, stream, tasks / 10 * tenths));
     let per_task = (used() - empty) / f64::from(tasks);
     let proxy = (kind == "pickup-remote").then(|| proxy::start(server, Duration::from_micros(500)));
-    let url = proxy
-        .as_ref()
-        .map_or_else(|| server.plain_url(), |proxy| format!("redis://127.0.0.1:{}", proxy.address.port()));
+    let url = match &proxy {
+        Some(proxy) => format!("redis://127.0.0.1:{}", proxy.address.port()),
+        // It needs a leader, which otherwise waits one ttl after the flush.
+        None if kind == "backoff" => server.url(),
+        None => server.plain_url(),
+    };
     let printed = output(Command::new(program).args(["trial", kind, &url, &tasks.to_string()]));
     let figures: Vec<f64> = printed.split(' ').map(|figure| figure.parse().expect("a number")).collect();
     [figures[0], figures[1], per_task, figures[2]]
