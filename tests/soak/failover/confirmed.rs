@@ -95,11 +95,12 @@ fn assert_all_kept(url: &str, calls: &[Call]) -> usize {
     let confirmed =
         Vec::from_iter(calls.iter().filter_map(|call| Some((call.kind, call.result.as_ref().ok()?))));
     let is_lost = |(kind, id): &&(Kind, &String)| match kind {
-        Kind::Batch => !client.batch_info(id).expect("it answers").is_some_and(|batch| batch.total.is_some()),
+        Kind::Batch => client.batch_info(id).expect("it answers").is_none_or(|batch| batch.total.is_none()),
         Kind::Schedule => client.schedule(id).expect("it answers").is_none(),
         _ => inspector.task(queue, id).expect("it answers").is_none(),
     };
-    assert_eq!(Vec::from_iter(confirmed.iter().filter(is_lost)), [&(Kind::Plain, &String::new()); 0]);
+    let lost = Vec::from_iter(confirmed.iter().filter(is_lost));
+    assert!(lost.is_empty(), "{lost:?}");
     confirmed.len()
 }
 
