@@ -147,6 +147,14 @@ fn it_passes_with_the_numbers_of_lua_54() {
 
 #[test]
 #[ignore = "slow"]
+fn a_user_who_may_not_wait_for_replicas_is_told_what_that_risks() {
+    let servers = harness::Replicas::start(1);
+    let output = exits(start(&runner_login(&servers.master, &["-wait"]), &["--group", "shop"]), 3);
+    assert!(output.contains("refuses WAIT, so a failover can lose the latest tasks"), "{output}");
+}
+
+#[test]
+#[ignore = "slow"]
 fn it_passes_without_an_append_only_file_and_names_that_for_a_group() {
     let server = Server::with(&["--appendonly", "no"]);
     let output = exits(start(&server.url(), &["--group", "shop"]), 3);

@@ -89,6 +89,8 @@ impl Ledger {
             ["error", "Permanent" | "Payload" | "Panicked", ..] | ["wrong", ..] => {
                 panic!("{by:?}: {line}")
             }
+            // The release's ACL has no INFO or WAIT.
+            _ if line.contains("writes cannot wait for replicas") => {}
             _ if line.contains("NOPERM") => panic!("{by:?}: {line}"),
             _ if line.contains("planned failure") || line.contains("task \"expired\"") => {}
             _ if line.contains("\"billing\": demoted") && line.ends_with("the leader work failed") => {}

@@ -32,15 +32,13 @@ exceptions! {
     LONG_CLEAN_UP = "guarantees.md": "Two jobs overlap only if that lease cannot be renewed";
     NO_PRIMARY = "failover.md": "Nobody is elected, and dispatching fails, until Sentinel or the cluster has promoted a replica.";
     ERASED_TASK = "lifecycle.md": "Tasks that Redis loses in a restart, failover or eviction are gone.";
-    SILENT_INSTANCE = "lifecycle.md": "its process is paused, or cut off from Redis, for longer than the [reclaim delay](#crashes)";
+    SILENT_INSTANCE = "lifecycle.md": "its process is paused, or cut off from Redis, for nine tenths of the [reclaim delay](#crashes)";
     STOPPED_INSTANCE = "lifecycle.md": "`stop()` interrupts it, or it outlives the grace period";
     LOST_DELIVERY = "failover.md": "Its delivery or its acknowledgement";
-    NOT_DURABLE = "failover.md": "If the new primary lacks a task, it never runs there.";
+    OUT_OF_SYNC = "failover.md": "if it promotes a replica that was out of sync, or if a primary without replicas goes on accepting writes";
     LOST_KEY = "failover.md": "The key of a lost task, so that a repeat adds it";
     REPEATED_FOLLOW_UP = "failover.md": "the task runs again and adds them";
     REPEATED_FINAL_TASK = "failover.md": "Members and the final task";
-    BETWEEN_QUEUES = "failover.md": "a final task can then be early or never run";
-    DUE_TASK = "failover.md": "is lost if the receiver crashes before replicating it";
     INTERRUPTED_MOVE = "failover.md": "A failover of either primary during a move can lose any key of the slot";
     UNSTORED_RESULT = "every.md": "if its result has not reached Redis";
     LOST_RESULT = "every.md": "or if Redis loses that result";

@@ -72,7 +72,7 @@ pub(super) fn judge(lines: &[Line], losses: &Losses, verdict: &mut Verdict) {
         };
         let is_at_risk = |name: &&str| losses.failovers(name).any(|it| it.writes.meets(dispatch));
         let unconfirmed =
-            (!task.is_durable && places(task).iter().any(is_at_risk)).then_some(exceptions::NOT_DURABLE);
+            (!task.is_durable && places(task).iter().any(is_at_risk)).then_some(exceptions::OUT_OF_SYNC);
 
         let stand_ins = if task.kind == Kind::Coalescing { usize::MAX } else { 1 };
         if rest().take(stand_ins).all(|life| life.first_success.is_none()) {
@@ -129,10 +129,13 @@ fn damage(task: &Payload, life: Span, losses: &Losses) -> Option<Exception> {
         Some(exceptions::ERASED_TASK)
     } else if places().flat_map(|name| losses.interrupted_moves(name)).any(|it| it.meets(life)) {
         Some(exceptions::INTERRUPTED_MOVE)
-    } else if task.kind == Kind::Delayed && has_failed_over(&QUEUES[0]) {
-        Some(exceptions::DUE_TASK)
     } else {
-        (task.kind == Kind::DistantFinal && places().any(has_failed_over))
-            .then_some(exceptions::BETWEEN_QUEUES)
+        // A move between nodes waits only for the replicas that are in sync.
+        let was_moving = match task.kind {
+            Kind::Delayed => has_failed_over(&QUEUES[0]),
+            Kind::DistantFinal => places().any(has_failed_over),
+            _ => false,
+        };
+        was_moving.then_some(exceptions::OUT_OF_SYNC)
     }
 }
