@@ -45,6 +45,9 @@ fn queue(name: &str) -> Queue {
 
 pub(super) fn start(instance: &'static Instance) -> TaskRunner {
     use Kind::*;
+    // A run is asked to end once a heartbeat is late by half the delay, and a manual failover can pause writes for over a second.
+    let is_steady = matches!(instance.settings.workload, Workload::Steady);
+    let queue = |name| queue(name).reclaim_delay(if is_steady { 2 * RECLAIM_DELAY } else { RECLAIM_DELAY });
     let mut builder = TaskRunner::builder(instance.store.clone(), GROUP)
         .queue(queue(QUEUES[0]))
         .add_queue(queue(QUEUES[1]))
