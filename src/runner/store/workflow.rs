@@ -11,6 +11,7 @@
 //!   `is_uncounted`, `is_finished`, and by queue the number of the last count `received`.
 //!   Kept: 30 days after its last change; a day if unsealed or finished.
 //! - `final:<id>`: The final task's fields and lanes, as MessagePack. Kept: as long as its batch is unfinished.
+//! - `unfinished`: The number of `final`, `run` and `crashes` records. While it exists, neither key has an expiry.
 //! - `sent`, `received:<queue>`: The number of the last message in this outbox, and of the last from that queue's.
 //!   Kept: 7 days.
 //! - `forwarder`: Who is forwarding the outbox. Kept: 3 s.

@@ -7,8 +7,8 @@
 -- With the cursor 'listed', any number of ids follow instead of the first one. It then removes the tasks that wait and need no
 -- search, until it has read 256 kB. It returns how many ids it has dealt with, and those that it has removed.
 -- The cursor 'early' is the same, but leaves the last listed member of each batch, so that no batch finishes.
---#include "../../../lua/time.lua"
 --#include "../includes/access.lua"
+--#include "../includes/cancellations.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/index.lua"
 --#include "../includes/index_member.lua"
@@ -19,7 +19,6 @@
 --#include "../includes/texts.lua"
 --#include "../limits/opened.lua"
 --#include "../limits/task_record.lua"
---#include "../workflow/lifetimes.lua"
 --#include "../workflow/tags.lua"
 --#include "end.lua"
 --#include "places.lua"
@@ -35,25 +34,10 @@ check_access(queue.cancelled, 'ZREM')
 
 local function is_entry_id(text) return string.find(text, '^%d+%-%d+$') ~= nil end
 
--- Keeps the id where all instances look, and notifies them.
-local function request_cancellation()
-  local now = server_millis()
-  redis.call('ZADD', queue.cancelled, digits(now), id)
-
-  -- Forgets old requests, whose tasks no Rust instance has ended.
-  local too_old = digits(now - CANCELLATION_LASTS)
-  local outdated = redis.call('ZRANGE', queue.cancelled, '-inf', too_old, 'BYSCORE', 'LIMIT', 0, BUDGET_ENTRIES)
-  call_in_parts('ZREM', queue.cancelled, outdated)
-  redis.call('PEXPIRE', queue.cancelled, CANCELLATION_LASTS)
-
-  -- If the user may not publish, the instances find the id with their next heartbeats.
-  redis.pcall('PUBLISH', channel, id)
-end
-
 -- Ends a task, or asks its instance to. Returns the script's reply.
 local function cancel(task)
   if task.is_running then
-    request_cancellation()
+    list_cancelled(queue.cancelled, id, channel)
     return 'requested'
   end
   endings.add(task)
@@ -205,7 +189,7 @@ if known then return cancel(known) end
 local place, from = string.match(cursor, '^(%S+) (.*)$')
 if not place then
   -- It can be among the retries, or back in the stream as another entry. From now on it does not go from there to the retries.
-  request_cancellation()
+  list_cancelled(queue.cancelled, id, channel)
   place, from = 'retries', '0'
 end
 if place == 'retries' then

@@ -5,6 +5,7 @@
 -- Or 'report', and the batches that have no member left here.
 -- Returns the next cursor (nil at the end), how many tasks it has ended, and the cancelled batches of which it saw members.
 --#include "../../../lua/time.lua"
+--#include "../includes/cancellations.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
 --#include "../includes/streams.lua"
@@ -70,4 +71,5 @@ else
   end
 end
 endings.commit()
+if place == 'report' then forget_old_cancellations(queue.cancelled) end
 return {cursor or false, count, seen}

@@ -5,9 +5,9 @@
 -- A batch `is_abandoned` if its final task must not run. It `is_uncounted` if the number of its members was unknown, or some
 -- never reported their end. Those may still turn up, so such a batch keeps its marks when it finishes.
 --#include "../../../lua/time.lua"
+--#include "../includes/cancellations.lua"
 --#include "../includes/lists.lua"
 --#include "enqueue.lua"
---#include "lifetimes.lua"
 --#include "records.lua"
 
 -- Returns the functions that read and change a queue's batches. A script that changes any must call `commit` afterwards.
@@ -119,11 +119,7 @@ local function open_batches(queue, records, outbox)
 
   -- Lists a batch among this queue's cancelled tasks, where workers look before they start its members.
   -- Also announces the cancellation on `channel`.
-  function batches.mark_cancelled(id, channel)
-    redis.call('ZADD', queue.cancelled, digits(records.now()), id)
-    redis.pcall('PEXPIRE', queue.cancelled, CANCELLATION_LASTS)
-    redis.pcall('PUBLISH', channel, id)
-  end
+  function batches.mark_cancelled(id, channel) list_cancelled(queue.cancelled, id, channel) end
 
   -- Notes that `commit` has to remove a batch from this queue's cancelled tasks. Removing it now could empty that set, and a
   -- migrating cluster slot would then refuse the script's later commands on it.

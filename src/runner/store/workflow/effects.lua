@@ -174,7 +174,7 @@ local function open_workflow(queue)
     for i = 1, #results, 2 do records.announce(results[i]) end
 
     outbox.commit()
-    in_parts(workflow.runs, records.delete)
+    in_parts(workflow.runs, records.delete_runs)
     records.commit()
   end
   return workflow

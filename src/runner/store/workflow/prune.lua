@@ -13,14 +13,15 @@ local now = digits(server_millis())
 local names = redis.call('ZRANGE', expiries, '-inf', now, 'BYSCORE', 'LIMIT', 0, most)
 if #names == 0 then return names end
 
-local records, expired_batches = open_records(hash, expiries), 0
+local IS_COUNTED = {final = true, run = true, crashes = true}
+local records, unfinished = open_records(hash, expiries), 0
 for _, name in ipairs(names) do
-  if string.find(name, '^final:') then expired_batches = expired_batches + 1 end
+  if IS_COUNTED[string.match(name, '^%a*')] then unfinished = unfinished + 1 end
 end
-if expired_batches > 0 then
+if unfinished > 0 then
   -- A deletion comes first, so that this works on a full server.
   check_access(hash, 'HDEL')
-  records.count_unfinished(-expired_batches)
+  records.count_unfinished(-unfinished)
 end
 redis.call('HDEL', hash, unpack(names))
 redis.call('ZREM', expiries, unpack(names))

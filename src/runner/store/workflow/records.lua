@@ -1,10 +1,11 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/emptied.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/persist.lua"
 
 local DAY = 86400000
 
--- The record that counts the unfinished batches. It outlasts them all.
+-- The record that counts the unfinished batches, and the records about unfinished tasks. It outlasts them all.
 local UNFINISHED = 'unfinished'
 
 local function request_upkeep(hash) redis.pcall('PUBLISH', 'taskrunner:upkeep:' .. hash, '') end
@@ -21,7 +22,7 @@ local function open_records(hash, expiry_set)
   end
 
   function records.get(name)
-    local value = redis.call('HGET', hash, name)
+    local value = call_or(false, 'HGET', hash, name)
     return value and tonumber(redis.call('ZSCORE', expiry_set, name) or 0) > records.now() and value
   end
 
@@ -41,10 +42,14 @@ local function open_records(hash, expiry_set)
   -- Keeps a record for this many ms from now. Without a value, it only extends that time.
   function records.put(name, lasts, value) records.put_all({lasts, name}, value and {name, value} or {}) end
 
+  -- Returns how many of them existed.
   function records.delete(...)
-    if call_or(0, 'HDEL', hash, ...) == 0 then return end
-    redis.call('ZREM', expiry_set, ...)
-    records.has_changed = true
+    local count = call_or(0, 'HDEL', hash, ...)
+    if count > 0 then
+      redis.call('ZREM', expiry_set, ...)
+      records.has_changed = true
+    end
+    return count
   end
 
   -- Wakes those who wait for a record. If the user may not publish, they find it a few seconds later.
@@ -53,17 +58,26 @@ local function open_records(hash, expiry_set)
     redis.pcall('PUBLISH', records.channel, name)
   end
 
-  -- Adds to the number of unfinished batches, and keeps that number as long as any batch can last from now.
+  -- Adds to the record `UNFINISHED`, and keeps it for as long as anything that it counts can last from now.
   function records.count_unfinished(change)
     local count = tonumber(records.get(UNFINISHED) or 0) + change
     if count > 0 then records.put(UNFINISHED, SEALED_BATCH_LASTS_MS, digits(count)) else records.delete(UNFINISHED) end
   end
 
-  -- Removes a key's expiry, and returns whether it has none. The user may lack PERSIST.
-  local function persist(key) return redis.pcall('PTTL', key) == -1 or redis.pcall('PERSIST', key) == 1 end
+  -- Stores a record about the runs of an unfinished task, such as its checkpoint.
+  function records.put_run(name, value)
+    records.count_unfinished(records.get(name) and 0 or 1)
+    records.put(name, RUN_RECORD_LASTS_MS, value)
+  end
+
+  -- Deletes such records, once their tasks have ended.
+  function records.delete_runs(...)
+    local count = records.delete(...)
+    if count > 0 then records.count_unfinished(-count) end
+  end
 
   -- Lets both keys expire with their last record, in case no instance is left to delete it. But Redis may evict a key that has
-  -- an expiry, so they get none while they have an unfinished batch.
+  -- an expiry, so they get none while an unfinished task or batch needs them.
   function records.commit()
     local last = records.has_changed and call_or({}, 'ZRANGE', expiry_set, -1, -1, 'WITHSCORES') or {}
     if not last[1] then return end

@@ -26,5 +26,5 @@ local old_shared, old_excused = string.match(record, '^(%d+) (%d+)')
 local numbers = string.format('%.0f %.0f', math.max(shared, tonumber(old_shared) or 0), math.max(excused, tonumber(old_excused) or 0))
 -- A space separates the numbers from the lines.
 local lines = starts[1] and ' ' .. table.concat(starts, '', math.max(#starts - KEPT_STARTS + 1, 1)) or ''
-records.put(name, RUN_RECORD_LASTS_MS, numbers .. lines)
+records.put_run(name, numbers .. lines)
 records.commit()

@@ -16,6 +16,6 @@ if not pending or pending[4] ~= deliveries then return 0 end
 check_access(hash, 'HDEL')
 local lines = {string.match(records.get(name) or '\n', '^(.-)\n(.*)$')}
 lines[line_number] = text
-records.put(name, RUN_RECORD_LASTS_MS, table.concat(lines, '\n'))
+records.put_run(name, table.concat(lines, '\n'))
 records.commit()
 return 1
