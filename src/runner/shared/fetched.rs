@@ -605,14 +605,21 @@ impl FetchedBatches {
         entries
     }
 
-    /// Wakes the tasks that wait and are [cut off](FetchedEntry::is_cut_off).
-    pub(crate) fn end_cut_off_waits(&self) {
-        if self.all().iter().all(|batch| !batch.confirmation().deadline.time_left().is_zero()) {
-            return;
+    /// Wakes the tasks that wait and are [cut off](FetchedEntry::is_cut_off). Returns when the next one will be unless its
+    /// heartbeat succeeds, at least if that is within `horizon`.
+    pub(crate) fn end_cut_off_waits(&self, horizon: Duration) -> Instant {
+        let mut next = Instant::NEVER;
+        if self.all().iter().all(|batch| batch.confirmation().deadline.time_left() > horizon) {
+            return next;
         }
-        for fetched in self.running().iter().filter(|fetched| fetched.is_cut_off()) {
-            fetched.batch.entries[fetched.index].end_wait();
+        for fetched in self.running() {
+            if fetched.is_cut_off() {
+                fetched.batch.entries[fetched.index].end_wait();
+            } else {
+                next = next.min(Instant::now() + fetched.time_held());
+            }
         }
+        next
     }
 
     /// Wakes all tasks that wait.

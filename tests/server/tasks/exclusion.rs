@@ -8,6 +8,16 @@ use taskrunner::runner::Task;
 use super::unfinished::CHECKS;
 use super::*;
 
+/// Waits until the idle time of the only pending entry is reset.
+fn wait_for_heartbeat(fixture: &QueueFixture) {
+    let mut before = 0;
+    wait_until(|| {
+        let pending = fixture.server.command(&["XPENDING", STREAM, &fixture.group, "-", "+", "1"]);
+        let idle = pending.list()[0].list()[2].int();
+        idle < std::mem::replace(&mut before, idle)
+    });
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_run_that_is_cut_off_is_asked_to_end_by_its_own_clock_and_uses_no_attempt() {
@@ -24,7 +34,7 @@ fn a_run_that_is_cut_off_is_asked_to_end_by_its_own_clock_and_uses_no_attempt() 
         };
         let runner = TaskRunner::builder(proxy.url(), fixture.group.as_str())
             .queue(fixture.queue().reclaim_delay(RECLAIM))
-            .call_limit(RECLAIM)
+            .call_limit(2 * CAP)
             .task(Task::<()>::new("sync").concurrency(1).retries(0), run)
             .start()
             .expect("good options");
@@ -36,11 +46,11 @@ fn a_run_that_is_cut_off_is_asked_to_end_by_its_own_clock_and_uses_no_attempt() 
             .expect("it is dispatched");
         assert_eq!(events.recv_timeout(CAP), Ok(("began", 1)));
 
-        // No reply can tell it.
-        proxy.refuse(true);
-        proxy.reset_all();
+        wait_for_heartbeat(&fixture);
+        // No reply can tell it, and no call times out.
+        proxy.hold();
         assert_eq!(events.recv_timeout(CAP / 2), Ok(("returned", 1)), "{how}");
-        proxy.refuse(false);
+        proxy.pass();
         assert_eq!(events.recv_timeout(CAP).map(|(what, _)| what), Ok("began"), "{how}");
         wait_until(|| runner.activity().done == 1);
     }

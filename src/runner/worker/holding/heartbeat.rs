@@ -46,7 +46,10 @@ pub(crate) fn send_due(
                 queue.fetched.heartbeat_failed(heartbeat);
             }
             let tasks = counted(batches.iter().map(|batch| batch.held().count()).sum::<usize>(), "task");
-            return Err(Error::call(format!("keep {tasks} of the stream {stream:?}"), error));
+            return Err(Error::call(
+                format!("send the heartbeat for {tasks} of the stream {stream:?}"),
+                error,
+            ));
         }
     }
 

@@ -42,9 +42,11 @@ pub(crate) fn run(instance: &Instance, queue: &QueueState, connection: &mut Boun
             WakeReason::Received(Some(at)) => chore_loop.chores[admit_index].reschedule(at),
             WakeReason::Chore => {}
         }
+        // In an outage, a chore's call must not keep a task from hearing that it is cut off.
+        let cut_off_at = queue.fetched.end_cut_off_waits(state.connection.call_limit());
+        state.connection.set_deadline(cut_off_at);
         chore_loop.run_most_overdue(&mut state);
-        // In an outage, each chore can take the whole call limit.
-        queue.fetched.end_cut_off_waits();
+        queue.fetched.end_cut_off_waits(Duration::ZERO);
     }
 }
 
