@@ -368,7 +368,7 @@ fn middleware_sees_every_failure_and_on_dead_letter_only_the_last() {
 }
 
 #[test]
-fn a_schedule_without_a_name_never_replaces_another_payload() {
+fn a_schedule_without_a_name_never_replaces_another_task_or_payload() {
     let client = TestClient::new();
     let payload = |json: &str| serde_json::value::RawValue::from_string(json.to_owned()).expect("JSON");
     let set = |json, schedule| client.set_schedule("report", &payload(json), schedule);
@@ -384,4 +384,9 @@ fn a_schedule_without_a_name_never_replaces_another_payload() {
     assert_eq!(stored().timing, "every 2h");
     set(r#"{"a":2}"#, Schedule::every(HOUR).name("report")).expect("it is named");
     assert_eq!(stored().payload, r#"{"a":2}"#);
+
+    let another_task = Schedule::every(HOUR).name("report");
+    client.set_schedule("backup", &payload(r#"{"a":2}"#), another_task).expect("it is named");
+    set(r#"{"a":2}"#, Schedule::every(HOUR)).expect_err("it needs a name");
+    assert_eq!(stored().task, "backup");
 }

@@ -136,7 +136,8 @@ impl Client {
         self.order(|session| session.dead_letters().requeue(filter))
     }
 
-    /// Deletes the dead letters that the filter selects, and returns how many.
+    /// Deletes the dead letters that the filter selects, and returns how many. Those of another group that shares the queue
+    /// stay, unless the filter has their [ids](DeadLetterFilter::ids).
     ///
     /// # Errors
     ///
@@ -146,7 +147,7 @@ impl Client {
     ///
     /// See [`dead_letters`](Self::dead_letters).
     pub fn delete_dead_letters(&self, filter: &DeadLetterFilter) -> Result<u64, Error> {
-        self.order(|session| session.dead_letters().delete(filter))
+        self.order(|session| session.dead_letters().delete(&filter.for_deletion()))
     }
 
     /// Counts the dead letters that the filter selects, by the names of their tasks. Those whose message cannot be read

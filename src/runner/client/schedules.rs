@@ -24,7 +24,7 @@ impl Client {
     /// it. Only Redis holds it, so consider [syncing it from your database](crate::guide::periodic#syncing-them-from-your-database).
     ///
     /// It replaces the group's stored schedule of that name. Setting the same one again changes nothing, so repeat the call
-    /// after an error. A schedule without a [name](Schedule::name) gets its task's, and fails if the stored one has another payload.
+    /// after an error. A schedule without a [name](Schedule::name) gets its task's, and fails if the stored one has another task or payload.
     ///
     /// If this client has declared a task of the same name, that task's options apply, and the log warns once if you
     /// pass another queue or uniqueness. The task's queue and uniqueness are
@@ -73,20 +73,20 @@ impl Client {
         let schedule = DeclaredSchedule::new(&schedule, &task, &payload, SystemTime::now())?;
         let client = task.queue().map_or_else(|| Ok(self.clone()), |queue| self.for_queue(queue))?;
         if !is_named {
-            client.check_same_payload(&schedule.name, &payload)?;
+            client.check_same_work(&schedule.name, &payload)?;
         }
         client.store_schedule(&schedule)
     }
 
-    /// Fails if a stored schedule with this name has another payload.
-    fn check_same_payload(&self, name: &str, payload: &RawValue) -> Result<(), Error> {
-        let old = self.schedule(name)?.filter(|old| old.stored);
-        let old_payload = old.and_then(|old| RawValue::from_string(old.payload).ok());
-        if old_payload.is_none_or(|old| is_same_json(&old, payload)) {
+    /// Fails if the stored schedule with this task's name has another task or payload.
+    fn check_same_work(&self, name: &str, payload: &RawValue) -> Result<(), Error> {
+        let Some(old) = self.schedule(name)?.filter(|old| old.stored) else { return Ok(()) };
+        let old_payload = RawValue::from_string(old.payload).ok();
+        if old.task == name && old_payload.is_none_or(|old| is_same_json(&old, payload)) {
             return Ok(());
         }
         Err(Error::options(format!(
-            "the schedule was not set, because {name:?} is stored with another payload; give each schedule its own \
+            "the schedule was not set, because {name:?} is stored with another task or payload; give each schedule its own \
              Schedule::name, or name this one {name:?} to replace that"
         )))
     }

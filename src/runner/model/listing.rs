@@ -148,6 +148,11 @@ impl DeadLetterFilter {
         self
     }
 
+    /// The letters that a deletion takes: another group's only by their ids.
+    pub(crate) fn for_deletion(&self) -> Self {
+        Self { own_group: self.own_group || self.ids.is_none(), ..self.clone() }
+    }
+
     /// Only those up to and including this [id](DeadLetter::id). Use it to spare letters that arrive after a count.
     pub fn up_to(mut self, id: impl Into<String>) -> Self {
         self.up_to = Some(id.into());

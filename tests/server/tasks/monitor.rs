@@ -358,7 +358,10 @@ fn a_summary_and_its_filters_leave_out_other_groups_and_it_downloads_no_payloads
     let delete = |filter| client.delete_dead_letters(&filter).expect("a count");
     assert_eq!(delete(DeadLetterFilter::all().cause("job", "down")), 2);
     assert_eq!((causes(&client, summary).len(), summary.total()), (0, 0));
-    assert_eq!([DeadLetterFilter::all().own_group(), DeadLetterFilter::all()].map(delete), [0, 1]);
+
+    // Another group's letter is deleted only by its id.
+    let others = client.dead_letters(&DeadLetterFilter::all(), 9).expect("a list").remove(0).id;
+    assert_eq!([DeadLetterFilter::all(), DeadLetterFilter::ids([others])].map(delete), [0, 1]);
 }
 
 #[test]

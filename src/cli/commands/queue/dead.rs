@@ -73,7 +73,7 @@ pub(super) fn delete(options: &DeadChangeOptions, console: &Console) -> Result<(
     let (filter, target) = (options.filter()?, Target::open(&options.target)?);
     if options.dry_run {
         console.begin("counting dead letters");
-        let tasks = target.client.count_dead_letters(&filter).map_err(read_error)?;
+        let tasks = target.client.count_dead_letters(&filter.for_deletion()).map_err(read_error)?;
         return dry_run(Preview { action: "delete", tasks, superseded: 0 }, &target, options, console);
     }
     console.begin("deleting dead letters");

@@ -40,9 +40,10 @@ impl Action {
             ),
             Self::Purge => {
                 let state = purged_state(link)?;
-                let queue = source.queue(link)?;
-                let (count, cutoff) =
-                    (queue.count(state), queue.client.inspector().purge_cutoff(&queue.stats.queue)?);
+                // The cutoff comes before the count, so that no uncounted task is deleted.
+                let client = source.client(link.require("group")?, link.require("queue")?)?;
+                let cutoff = client.inspector().purge_cutoff(client.queue_name())?;
+                let count = source.queue(link)?.count(state);
                 // A purge has no filter, so the page must not show one.
                 target = link.to(&link.page).with("state", state).with("count", count).with("cutoff", cutoff);
                 (format!("Delete all {state} tasks ({} now)", number(count)), "This cannot be undone.")
