@@ -114,11 +114,16 @@ impl Connection {
         let mut write =
             Write { connection: self, key, server: &server, route: &mut response.route, deadline };
         write.confirm(response.wait.take(), demand).map_err(|cause| {
-            let message = format!("the primary has it, but a failover could lose it: {cause}");
-            let Topology::Sentinel(sentinels) = &self.connector.endpoint.topology else {
-                return Unconfirmed::new(message, false);
+            let topology = &self.connector.endpoint.topology;
+            let has_moved = matches!(topology, Topology::Sentinel(sentinels) if sentinels.have_left(&server));
+            let message = match has_moved {
+                true => format!(
+                    "a failover has interrupted the call, so it may have had no effect; try again: {cause}"
+                ),
+                false => format!("the primary has it, but a failover could lose it: {cause}"),
             };
-            Unconfirmed::new(message, sentinels.have_left(&server))
+            let error = CallError::new(Outcome::Unknown, ErrorClass::Transient, message);
+            Unconfirmed { error, has_moved }
         })
     }
 
@@ -144,12 +149,6 @@ impl Connection {
     fn valid_count(&self, server: &Address) -> Option<u32> {
         let counts = &self.connector.endpoint.replicas;
         counts.with(server, |count| count.is_valid(Instant::now()).then_some(count.counted))
-    }
-}
-
-impl Unconfirmed {
-    fn new(message: String, has_moved: bool) -> Self {
-        Self { error: CallError::new(Outcome::Unknown, ErrorClass::Transient, message), has_moved }
     }
 }
 
@@ -258,7 +257,7 @@ impl Write<'_> {
         {
             log::warn!(
                 "only {acknowledged} of {counted} replicas of {server} have acknowledged a write in time; writes no longer \
-                 wait for the missing ones until those have caught up, so promoting one of them can lose the latest"
+                 wait for the missing ones until those have caught up, so promoting one of them can lose the latest writes"
             );
         }
     }

@@ -199,11 +199,17 @@ impl Inspector {
         self.order(queue, |queue| queue.purge(states, cutoff, &mut progress))
     }
 
-    /// The queue that runners have declared for a task, if this user can find that out.
+    /// The queue that runners have declared for a task, if this user may read that.
     #[cfg(feature = "cli")]
-    pub(crate) fn queue_of(&self, task: &str) -> Option<String> {
-        let registry = self.client.with_session(|session| Ok(session.registry().read_or_empty())).ok()?;
-        registry.queue_of(task).map(str::to_owned)
+    pub(crate) fn queue_of(&self, task: &str) -> Result<Option<String>, Error> {
+        self.client.with_session(|session| {
+            let limit = session.call_limit();
+            match session.registry().read_as_producer(limit) {
+                Ok(registry) => Ok(registry.queue_of(task).map(str::to_owned)),
+                Err(error) if error.may_pass() => Err(error),
+                Err(_) => Ok(None),
+            }
+        })
     }
 
     /// The cutoff with which a later purge spares the tasks that arrive from now on.

@@ -102,7 +102,9 @@ impl RedisQueue {
     ) -> Result<Vec<Result<String, Error>>, Error> {
         self.with_session(|session| {
             let began = Instant::now();
-            if let Err(error) = self.check_eviction(session) {
+            let mut tasks = tasks.peekable();
+            let has_key = || matches!(tasks.peek(), Some(Ok(task)) if task.fingerprint.is_some());
+            if let Err(error) = self.check_eviction(session, has_key) {
                 return Ok(tasks.map(|task| task.and(Err(error.clone()))).collect());
             }
             // A task that this one replaces may have a result that only the runners know of.
@@ -134,7 +136,7 @@ impl RedisQueue {
             let call_limit = self.shared.call_limit;
             let began = Instant::now();
             let registry = self
-                .check_eviction(session)
+                .check_eviction(session, || dispatch.has_idempotency_key)
                 .and_then(|()| self.registry(session, call_limit.saturating_sub(began.elapsed())));
             // A dispatch with an idempotency key may repeat its call, and gets more time for that.
             let time_allowed = if dispatch.has_idempotency_key { 2 * call_limit } else { call_limit };
@@ -181,7 +183,7 @@ impl RedisQueue {
     pub(super) fn change_batch(&self, id: &str, change: &BatchChange) -> Result<Option<bool>, Error> {
         self.with_session(|session| {
             if matches!(change, BatchChange::Open(_)) {
-                self.check_eviction(session)?;
+                self.check_eviction(session, || false)?;
             }
             let was_unfinished = session.batches().change(self.shared.replicas, id, change)?;
             if matches!(change, BatchChange::Open(_)) {
@@ -198,7 +200,7 @@ impl RedisQueue {
 
     pub(super) fn set_schedule(&self, schedule: &DeclaredSchedule) -> Result<(), Error> {
         self.with_session(|session| {
-            self.check_eviction(session)?;
+            self.check_eviction(session, || false)?;
             session.schedules().set_in_group(schedule, self.shared.replicas)
         })
     }
@@ -237,9 +239,14 @@ impl RedisQueue {
     }
 
     /// Fails if the server may evict what is sent next. One that has passed lately is not asked.
-    fn check_eviction(&self, session: &mut Session<'_>) -> Result<(), Error> {
+    ///
+    /// A dispatch with an idempotency key outlasts one failed call, so this is repeated for it too.
+    fn check_eviction(&self, session: &mut Session<'_>, has_key: impl FnOnce() -> bool) -> Result<(), Error> {
         if locked(&self.eviction_checked).is_none_or(|at| at.elapsed() >= CHECK_EVICTION_EVERY) {
-            session.check_eviction()?;
+            match session.check_eviction() {
+                Err(error) if error.may_pass() && has_key() => session.check_eviction()?,
+                result => result?,
+            }
             *locked(&self.eviction_checked) = Some(Instant::now());
         }
         Ok(())

@@ -47,9 +47,13 @@ impl RegistryStore<'_> {
     /// Reads the registry for a caller that can do without it. So this gets only a part of the time, and a failure counts as an
     /// empty registry.
     pub(crate) fn read_or_empty(&mut self) -> Registry {
+        self.read_as_producer(self.session.call_limit() / 4).unwrap_or_default()
+    }
+
+    pub(crate) fn read_as_producer(&mut self, limit: Duration) -> Result<Registry, Error> {
         // A registration without queues only reads, and respects a producer's ACL.
-        let reply = self.send_registration(self.session.call_limit() / 4, &client_registration(&[]));
-        self.parse(reply, "read").unwrap_or_default()
+        let reply = self.send_registration(limit, &client_registration(&[]));
+        self.parse(reply, "read")
     }
 
     /// Registers this queue by name, within `limit`, and returns the registry. That is empty after a failure that need not

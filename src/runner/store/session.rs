@@ -90,7 +90,7 @@ impl Session<'_> {
                 Err(Error::new(
                     ErrorKind::Permanent,
                     format!(
-                        "Redis may evict tasks, so it gets none: its maxmemory-policy is {policy}; set that to noeviction, \
+                        "nothing was stored, because Redis may evict it: its maxmemory-policy is {policy}; set that to noeviction, \
                      after moving any cache to another server"
                     ),
                 ))

@@ -191,6 +191,26 @@ fn an_outcome_stays_unknown_if_the_repeats_fail() -> TaskResult {
 }
 
 #[test]
+fn a_first_dispatch_outlasts_a_failed_check_of_the_eviction_policy() -> TaskResult {
+    let server = Server::start();
+    let (proxy, task) = (Proxy::to(&server), &kinds()[0]);
+    let client =
+        Client::builder(format!("redis://127.0.0.1:{}", proxy.port()), "g").call_limit(CAP).connect()?;
+    client.stats()?;
+
+    proxy.hold_replies();
+    thread::scope(|scope| {
+        let dispatch = scope.spawn(|| keyed(task, &client, "a").send(&1));
+        wait_until(|| server.command(&["CLIENT", "LIST"]).text().contains("cmd=info"));
+        proxy.reset_all();
+        proxy.pass();
+        dispatch.join().expect("no panic")
+    })?;
+    assert_eq!(stored(&client), 1);
+    Ok(())
+}
+
+#[test]
 fn a_durable_repeat_waits_for_the_replica_of_the_first_task() -> TaskResult {
     let servers = Replicas::start(1);
     let durable =

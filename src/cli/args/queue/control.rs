@@ -22,8 +22,8 @@ is interrupted, run it again to finish.
 
 Exit status:
   0  success, even if there was nothing to delete
-  1  the purge was not confirmed, the group or queue does not exist, Redis
-     timed out or returned an error, or standard output was closed
+  1  the purge was not confirmed or is incomplete, the group or queue does not
+     exist, Redis timed out or returned an error, or standard output was closed
   2  invalid option or URL, or there is no terminal and --yes is missing";
 
 pub(super) const HAND_OVER_NOTES: &str = "\

@@ -35,8 +35,8 @@ keeps dead letters for 30 days.
 
 Exit status:
   0  success, even if no dead letter matched
-  1  an id was not found, another task holds a dead letter's unique lock, Redis
-     timed out or returned an error, or standard output was closed
+  1  an id was not found, a requeue found a unique lock taken, Redis timed out
+     or returned an error, or standard output was closed
   2  invalid option or URL, or no selection was given";
 
 /// Which dead letters.

@@ -13,8 +13,8 @@ Prints each task's id. An invalid line is reported with its number and skipped.
 A Redis error stops the command, which then reports the lines that were not
 dispatched.
 
-This command does not know a task's options: it takes no unique lock, and uses
-the default queue unless you pass --queue.
+Without --queue, a task goes to the queue that its workers have declared for it,
+or else to the default one. This command takes no unique lock; the worker does.
 
 Exit status:
   0  every task was dispatched

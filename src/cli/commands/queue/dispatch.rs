@@ -15,15 +15,8 @@ use crate::runner::{AnyTask, Dispatch, Dispatched, Error, ErrorKind};
 pub(super) fn run(options: &DispatchOptions, console: &Console) -> Result<(), CliError> {
     let mut target =
         Target::with_builder(&options.target, builder(&options.target.target)?.task(options.task.as_str()))?;
-    // Each queue counts a task's limits separately, so in another they would apply twice.
-    if !options.target.names_queue()
-        && let Some(queue) = target.inspector.queue_of(&options.task)
-    {
-        let declared = target.client.for_queue(&queue).map_err(usage)?;
-        // The declaration of a queue that has been retired stays in Redis.
-        if !declared.stats().is_ok_and(|stats| stats.instances > 0 && stats.queue_workers == 0) {
-            target.client = declared;
-        }
+    if !options.target.names_queue() {
+        use_declared_queue(&mut target, options)?;
     }
     target.refuse_dead_letter_stream()?;
     let (dispatch, format) = (prepare(&target, options)?, options.target.format);
@@ -35,6 +28,25 @@ pub(super) fn run(options: &DispatchOptions, console: &Console) -> Result<(), Cl
     warn_if_unserved(&target, console);
     let task = dispatch.send(&payload).map_err(write_error)?;
     console.print([receipt(&task, None, format)])
+}
+
+/// Each queue counts a task's limits separately, so in any but the declared one they would apply twice.
+fn use_declared_queue(target: &mut Target<'_>, options: &DispatchOptions) -> Result<(), CliError> {
+    let queue = target.inspector.queue_of(&options.task).map_err(write_error)?;
+    let Some(queue) = queue.filter(|queue| queue != target.queue()) else { return Ok(()) };
+    let declared = target.client.for_queue(&queue).map_err(usage)?;
+    // The declaration of a queue that has been retired stays in Redis.
+    if declared.stats().is_ok_and(|stats| stats.instances > 0 && stats.queue_workers == 0) {
+        return Ok(());
+    }
+    // A deploy can change the declaration between two attempts.
+    if options.idempotency_key.is_some() {
+        return Err(usage(format!(
+            "an idempotency key applies to one queue, so name it with --queue; the task's workers have declared {queue:?}"
+        )));
+    }
+    target.client = declared;
+    Ok(())
 }
 
 fn prepare<'a>(

@@ -62,7 +62,8 @@ impl ConsumerGroupStore<'_> {
         }
         let what = format!(
             "group {group:?} does not read the stream {stream:?}, because group {other:?} does, and delete_on_ack would lose \
-             tasks; give each its own queue, set delete_on_ack(false) in both, or retire that one with `taskrunner forget`"
+             tasks; give each its own queue, or set delete_on_ack(false) in both; if that group is retired, this one takes over \
+             ten minutes after its last runner and producer have stopped"
         );
         Err(Error::new(ErrorKind::Permanent, what))
     }

@@ -103,6 +103,11 @@ fn a_task_goes_to_the_queue_that_its_workers_have_declared_unless_the_command_na
     eventually(CAP, || (queue("mail 1") == "urgent").then_some(()).ok_or("the default queue"));
     assert_eq!([queue("mail 1 --queue queue"), queue("other 1")], ["queue"; 2]);
 
+    // The declaration could change before the same key is sent again.
+    let (_, refusal) = shop.run("dispatch mail 1 --idempotency-key k").exits(2);
+    assert!(refusal.contains("--queue") && refusal.contains("urgent"), "{refusal}");
+    assert_eq!(queue("mail 1 --idempotency-key k --queue urgent"), "urgent");
+
     // A later release has no such queue.
     runner.stop(CAP).expect("it stops");
     let _runner = TaskRunner::builder(shop.0.url(), "shop").call_limit(CAP).start().expect("it starts");
