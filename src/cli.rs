@@ -39,7 +39,6 @@ use self::output::{CliError, Format, exit_with, flush_messages, start_log};
 use self::process::{USAGE, keeper, launch};
 
 /// Runs the subcommand that the process's arguments name.
-#[must_use]
 pub fn main() -> ExitCode {
     let line: Vec<_> = env::args_os().collect();
     let args = match start(&line) {

@@ -55,7 +55,7 @@ loops       15  `tests/run.sh --all` with all rounds of its loops, and new rando
 speed        4  tasks a second, beside what plain Redis commands reach
 benchmarks   8  builds every benchmark, and runs none
 shop         2  the application of the guide (lints, tests and a deploy of two instances), and the tokio example
-platforms    5  type checks with Rust 1.88, and for macOS, musl and Windows; needs rustup and micromamba
+platforms    5  type checks for macOS, musl and Windows; needs rustup
 features     6  a program that turns on other features of the dependencies; needs a network
 static       5  `demo`, `run`, `cron` and TLS in a static binary; needs x86-64, and installs musl-tools and a Rust target
 lowest       2  builds with the lowest version that Cargo.toml allows of each dependency; needs a network

@@ -29,7 +29,7 @@ fn main() -> ExitCode {
     let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join("groupmq");
     fs::create_dir_all(&folder).expect("a folder");
     fs::write(folder.join("groupmq.mjs"), include_str!("groupmq.mjs")).expect("a file");
-    output(&folder, "npm install --prefix . --ignore-scripts groupmq@1.1.0 ioredis@5");
+    output(&folder, "npm install --prefix . --ignore-scripts groupmq@1.1.0 ioredis@6");
     let groupmq = || {
         server.command(&["FLUSHALL"]);
         output(&folder, &format!("node groupmq.mjs {} {} {KEYS}", server.url(), 4 * unit))

@@ -9,5 +9,6 @@
 //! text meant for people, ignore added fields and events, and do not measure time.
 
 mod checksums;
+#[allow(unreachable_code, reason = "it pins a conversion from `Infallible`")]
 mod frozen;
 mod harness;

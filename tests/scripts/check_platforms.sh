@@ -1,19 +1,15 @@
 #!/usr/bin/env bash
-# Type-checks what the tests do not build: the library on the oldest supported Rust, all features and the quick tests for
-# macOS, the command line for musl, and the library with the README's programs for Windows, where `cli` must give one error.
-# Needs rustup for the targets, and micromamba for the old compiler.
+# Type-checks what the tests do not build: all features and the quick tests for macOS, each set of features for musl, and the
+# library with the README's programs for Windows, where `cli` must give one error. Needs rustup for the targets.
 
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 # With a directory of its own, it can run beside other builds.
 export CARGO_TARGET_DIR=$PWD/target/platforms
-version=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml)
-oldest=$CARGO_TARGET_DIR/rust-$version macos=aarch64-apple-darwin musl=x86_64-unknown-linux-musl windows=x86_64-pc-windows-gnu
+macos=aarch64-apple-darwin musl=x86_64-unknown-linux-musl windows=x86_64-pc-windows-gnu
 readme=(--example election --example tasks)
 
-[ -x "$oldest/bin/rustc" ] ||
-    micromamba create --quiet --yes --prefix "$oldest" --override-channels --channel conda-forge "rust=$version"
 rustup target add "$macos" "$musl" "$windows"
 
 # Takes a target and arguments for `cargo check`. A warning is an error.
@@ -25,19 +21,17 @@ check() {
         --config "target.$1.ring_core_${ring}_.rustc-link-lib=[]" --config "target.$1.rustflags=['-Dwarnings']"
 }
 
-for features in '' runner; do
-    # As `cargo check`, but a warning is an error.
-    PATH=$oldest/bin:$PATH "$oldest/bin/cargo" rustc --locked --lib --profile check --features "$features" -- -D warnings
-done
 # With this profile, `--lib` means the unit tests. The other programs need the plain library, so that is checked too.
 check "$macos" --all-features --profile test --lib --bins --test local --test compat --test server "${readme[@]}"
-check "$musl" --features cli
+for features in '' runner cli; do
+    check "$musl" --features "$features"
+done
 
 for features in '' runner tls; do
     check "$windows" --lib --features "$features"
 done
 # A program that only elects does not assemble the queue's scripts.
-out=$(check "$windows" --lib --message-format json | sed -n 's|.*"out_dir":"\([^"]*/taskrunner-[^"]*\)".*|\1|p')
+out=$(check "$windows" --lib --message-format json | sed -n 's|.*"out_dir":"\([^"]*/taskrunner/[^"]*\)".*|\1|p')
 [[ -d $out/lua/election && ! -e $out/lua/runner ]] || {
     printf "tests/scripts/check_platforms.sh: expected the election's scripts, but not the queue's, in %s\n" "$out" >&2
     exit 1

@@ -22,17 +22,17 @@ cd "$out/source"
 
 # Takes the bug's name, the set-up, the expected verdict, a file, the correct code, and its replacement.
 plant() {
-    local name=$1 setup=$2 verdict=$3 file=$4 correct=$5 wrong=$6 text program from found
+    local name=$1 setup=$2 verdict=$3 file=$4 correct=$5 wrong=$6 text from found
     [[ $chosen = '  ' || $chosen = *" $name "* ]] || return 0
     text=$(<"$file")
     [[ $text = *"$correct"* ]] || fail "$file no longer has this code: $correct"
     printf '%s\n' "${text/"$correct"/"$wrong"}" >"$file"
-    program=$(cargo test --no-run --test soak --target-dir "$out/build" --message-format json-render-diagnostics |
-        grep -o '[^"]*/deps/soak-[0-9a-f]*' | tail -1)
-    printf '%s\n' "$text" >"$file"
+    cargo test --no-run --test soak --target-dir "$out/build"
     rm -rf "${out:?}/$name" && mkdir "$out/$name"
     from=$SECONDS
-    CHAOS_DIR=$out/$name "$program" --nocapture "the_promises_hold_on_$setup" >"$out/$name/verdict" 2>&1 || true
+    CHAOS_DIR=$out/$name cargo test --test soak --target-dir "$out/build" -- --nocapture "the_promises_hold_on_$setup" \
+        >"$out/$name/verdict" 2>&1 || true
+    printf '%s\n' "$text" >"$file"
     found=$(grep -E -m1 "^($verdict)" "$out/$name/verdict") || fail "$name was not noticed; see $out/$name/verdict"
     printf '%s was noticed after %d s: %s\n' "$name" "$((SECONDS - from))" "$found"
     noticed=$((noticed + 1))

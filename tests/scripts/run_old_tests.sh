@@ -62,6 +62,9 @@ unpack_release() {
     git archive "$commit" | tar -xm -C "$package/release"
     sed -i '1s/^/#![allow(warnings)] /' "$package"/release/tests/{local,server}/main.rs
     sed -i 's|env!("CARGO_MANIFEST_DIR")|concat!(&, "/release")|' "$package/release/tests/server/guide/examples.rs"
+    # Its harness looks for the command line where Cargo no longer puts it.
+    sed -i 's|test.parent().*with_file_name("taskrunner")|env::var_os("CARGO_BIN_EXE_taskrunner").unwrap().into()|' \
+        "$package/release/tests/harness/src/command_line.rs"
     for path in $(listed skip); do leave_out "$path"; done
     listed skip >"$package/left-out"
 }

@@ -18,7 +18,7 @@ rustup target add "$windows"
 
 mkdir -p "$WINDOWS_PROGRAMS" "$WINEPREFIX"
 tests=$(cargo build --target "$windows" --features runner,tls --test windows --example election --example tasks \
-    --message-format json-render-diagnostics | sed -n 's|.*"executable":"\([^"]*/deps/windows-[^"]*\)".*|\1|p')
+    --message-format json-render-diagnostics | sed -n 's|.*"executable":"\([^"]*/out/windows-[^"]*\)".*|\1|p')
 cp "$tests" "$WINDOWS_PROGRAMS/tests.exe"
 cp "$target/$windows"/debug/examples/{election,tasks}.exe "$WINDOWS_PROGRAMS"
 x86_64-w64-mingw32-gcc -shared -o "$WINDOWS_PROGRAMS/bcryptprimitives.dll" tests/windows/bcryptprimitives.c

@@ -112,8 +112,7 @@ impl Captured {
         let bytes = Vec::from(self.end);
         // A replacement character is longer than the byte that it stands for.
         let text = String::from_utf8_lossy(&bytes);
-        let start = (text.len().saturating_sub(KEPT_BYTES)..).find(|at| text.is_char_boundary(*at));
-        text[start.unwrap_or(0)..].to_owned()
+        text[text.ceil_char_boundary(text.len().saturating_sub(KEPT_BYTES))..].to_owned()
     }
 
     fn keep(&mut self, piece: &[u8]) {

@@ -263,8 +263,8 @@ pub(in crate::redis) fn field<'a>(reply: &'a Value, name: &str) -> Option<&'a st
             pairs.iter().find(|(key, _)| text(key) == Some(name)).and_then(|(_, value)| text(value))
         }
         Value::Array(items) => {
-            let pair = items.chunks_exact(2).find(|pair| text(&pair[0]) == Some(name))?;
-            text(&pair[1])
+            let [_, value] = items.as_chunks().0.iter().find(|[key, _]| text(key) == Some(name))?;
+            text(value)
         }
         _ => None,
     }

@@ -20,7 +20,7 @@ fn next_times(expression: &str, zone: &str, from: &str, count: usize) -> Vec<Str
             Timestamp::from_millisecond(i64::try_from(time).expect("a time of this age")).expect("the same");
         // Like 2027-03-28T03:00:00+02:00[Europe/Berlin].
         let shown = time.to_zoned_datetime(time_zone.clone()).to_string();
-        format!("{} {}", &shown[5..16].replace('T', " "), &shown[19..25])
+        format!("{} {}", shown[5..16].replace('T', " "), &shown[19..25])
     });
     shown.collect()
 }

@@ -8,10 +8,9 @@ use super::prefix::lease_prefix;
 use super::server::free_port;
 use super::{Process, run};
 
-/// The program that cargo has built for the running test, whose own file is in `deps` beside it.
+/// The program that cargo has built for the running test.
 pub(crate) fn program() -> PathBuf {
-    let test = env::current_exe().expect("a running test has a file");
-    test.parent().expect("a file is in a folder").with_file_name("taskrunner")
+    env::var_os("CARGO_BIN_EXE_taskrunner").expect("cargo runs the test").into()
 }
 
 pub fn taskrunner(args: &[&str]) -> Command {

@@ -47,7 +47,7 @@ fn every_cause_is_told_from_the_lines_of_the_leader_before() {
     // The process was paused when the term ended, or just before. A pause long before does not matter.
     let with_gap = |reason: &str, gap_to: u64| {
         let mut lines = vec![sample(99, None, None), promoted(100, 1), sample(100, Some(1), Some(99))];
-        lines.extend([gap(gap_to, true, 150), sample(gap_to, Some(1).filter(|_| gap_to < 500), Some(150))]);
+        lines.extend([gap(gap_to, true, 150), sample(gap_to, (gap_to < 500).then_some(1), Some(150))]);
         lines.push(demoted_for(reason, 1001, 1, 500));
         lines
     };

@@ -144,9 +144,7 @@ impl Probe {
         }
 
         let mut leftovers = Vec::new();
-        for (key, replies) in keys.into_iter().zip(replies.chunks_exact(2)) {
-            let deleted = &replies[0];
-            let time_left = &replies[1];
+        for (key, [deleted, time_left]) in keys.into_iter().zip(replies.as_chunks().0) {
             match (deleted, time_left) {
                 // The key is gone, or has never existed.
                 (Ok(_), _) | (_, Ok(Value::Int(NO_SUCH_KEY))) => {}

@@ -38,13 +38,9 @@ pub(super) fn key(bytes: &[u8]) -> Result<PrivateKeyDer<'static>, String> {
 /// Undoes what editors, shells and `cat` do to PEM files. The parser silently skips a section unless its marker begins
 /// a line.
 fn normalized(bytes: &[u8]) -> String {
-    let utf16 = |unit: fn([u8; 2]) -> u16| {
-        let units: Vec<_> = bytes.chunks_exact(2).map(|pair| unit([pair[0], pair[1]])).collect();
-        String::from_utf16_lossy(&units)
-    };
     let text = match bytes {
-        [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
-        [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
+        [0xff, 0xfe, ..] => String::from_utf16le_lossy(bytes),
+        [0xfe, 0xff, ..] => String::from_utf16be_lossy(bytes),
         _ => String::from_utf8_lossy(bytes).into_owned(),
     };
     let text = text.replace('\u{feff}', "").replace("----------BEGIN", "-----\n-----BEGIN");

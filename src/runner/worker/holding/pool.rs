@@ -139,9 +139,7 @@ impl PoolState {
     /// Removes batches from the front until one has an entry left. Workers take entries without the lock, so a batch stays
     /// listed after its last entry is taken.
     fn pop_exhausted_batches(&mut self) {
-        while self.batches.front().is_some_and(|shared| shared.left() == 0) {
-            self.batches.pop_front();
-        }
+        while self.batches.pop_front_if(|shared| shared.left() == 0).is_some() {}
     }
 
     /// The most urgent batch from which a worker may take an entry now.

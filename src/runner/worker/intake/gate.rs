@@ -67,7 +67,7 @@ impl Gate {
         let pause = if is_paused { ClosedBy::Pause.bit() } else { 0 };
 
         let replace_unread = |reasons: u32| (reasons & unread != 0).then_some((reasons & !unread) | pause);
-        let was_unread = self.0.fetch_update(Ordering::SeqCst, Ordering::SeqCst, replace_unread).is_ok();
+        let was_unread = self.0.try_update(Ordering::SeqCst, Ordering::SeqCst, replace_unread).is_ok();
         was_unread && is_paused
     }
 }

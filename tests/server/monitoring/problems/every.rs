@@ -15,7 +15,7 @@ use super::{HOUR, Shop};
 fn start(shop: &Shop, wait: Duration, failures: &Arc<AtomicU32>) -> Elector {
     let failures = Arc::clone(failures);
     let job = move |_| match failures
-        .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
+        .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| left.checked_sub(1))
     {
         Ok(_) => Err("no table of sales".into()),
         Err(_) => Ok(()),

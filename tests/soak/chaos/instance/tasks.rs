@@ -112,7 +112,7 @@ fn produce(instance: &Instance, is_durable: bool) {
         .wait_for_replicas(if is_durable { instance.settings.replicas } else { 0 })
         .connect()
         .expect("valid options");
-    for turn in 0_u64.. {
+    for turn in 0..=u64::MAX {
         if !instance.dispatches.load(Ordering::Relaxed) {
             instance.recorder.add(Event::Paused);
             while !instance.dispatches.load(Ordering::Relaxed) {
