@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{bounded, unbounded};
 use harness::{CAP, Reply, eventually, wait_until};
-use taskrunner::runner::{AnyTask, Cancellation, Client, Context, DeadLetterFilter, ErrorKind, Retry, Task};
+use taskrunner::runner::{
+    AnyTask, Cancellation, Client, Completion, Context, DeadLetterFilter, ErrorKind, Retry, Task, TaskResult,
+};
 
 use super::{
     QueueFixture, Remaining, STREAM, abandon_all_entries, client_at, noting, on_server_and_cluster, runner_at,
@@ -201,6 +203,35 @@ fn a_task_is_found_behind_thousands_of_others() {
     }
     assert_eq!((fixture.remaining().entries, fixture.retry_count()), (i64::from(2 * OTHERS), 3000));
     assert!(client.cancel_delayed(&delayed[1]).expect("an answer"));
+}
+
+#[test]
+fn a_delayed_task_whose_id_does_not_tell_its_time_is_found() -> TaskResult {
+    let fixture = QueueFixture::new("cancel-foreign");
+    let (client, set) = (client(&fixture, "note"), format!("taskrunner:{}:delayed_tasks", fixture.group));
+    for id in ["a", "b"] {
+        let member = format!(r#"{{"id":"{id}","task":"note","time":1,"payload":2}}"#);
+        fixture.server.command(&["ZADD", &set, "1", &member]);
+    }
+    assert_eq!(client.cancel("b")?, Cancellation::Removed);
+    assert_eq!(client.cancel("b")?, Cancellation::NotFound);
+    assert_eq!(client.cancel("a")?, Cancellation::Removed);
+    Ok(())
+}
+
+#[test]
+fn a_delayed_task_stays_if_its_cancellation_cannot_be_recorded() -> TaskResult {
+    let (fixture, task) =
+        (QueueFixture::new("cancel-unrecorded"), Task::<u32>::new("sum").returning::<u32>(MINUTE));
+    let client = client(&fixture, &task);
+    let delayed = task.dispatch_after(&client, &1, MINUTE)?;
+    fixture.server.command(&["ACL", "SETUSER", "default", "-@scripting"]);
+    assert!(client.cancel_delayed(&delayed).is_err());
+
+    fixture.server.command(&["ACL", "SETUSER", "default", "+@all"]);
+    assert!(client.cancel_delayed(&delayed)?);
+    assert_eq!(task.wait(&client, delayed.id(), CAP)?, Some(Completion::Cancelled));
+    Ok(())
 }
 
 #[test]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, unbounded};
 use harness::{BULK_CAP, CAP, Server, eventually};
 use taskrunner::runner::{
-    Builder, Cancellation, Client, Completion, Context, DeadLetterFilter, Error, Retry, Schedule, Stats,
-    Task, TaskResult, TaskRunner, TaskState,
+    Builder, Cancellation, Client, Completion, Context, DeadLetterFilter, Error, Queue, Retry, Schedule,
+    Stats, Task, TaskResult, TaskRunner, TaskState,
 };
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -83,6 +83,30 @@ fn tasks_whose_end_adds_data_wait_for_memory_and_hold_up_no_others() -> TaskResu
     }
     wait_for(&client, |stats| stats.length == 0);
     assert_eq!(runner.activity().done, 44);
+    Ok(())
+}
+
+#[test]
+fn a_follow_up_waits_for_memory_if_its_task_stays_in_the_stream() -> TaskResult {
+    let (server, queue) = (Server::start(), Queue::default().delete_on_ack(false));
+    let client = Client::builder(server.url(), "shop").queue(queue.clone()).call_limit(CAP).connect()?;
+    let (task, length) = (Task::<u32>::new("count down"), || server.command(&["XLEN", "shop:queue"]).int());
+    let ((go, may_go), follow_up) = (crossbeam_channel::bounded(0), task.clone());
+    let run = move |context: &Context, left: u32| -> TaskResult {
+        (0..2 * left).try_for_each(|_| may_go.recv_timeout(CAP))?;
+        Ok((0..left).try_for_each(|_| context.then(&follow_up, &0))?)
+    };
+    let (instance, reports) = reporting(&server.url());
+    let _runner = instance.queue(queue).task(&task, run).start()?;
+    task.dispatch(&client, &1)?;
+    go.send_timeout((), CAP)?;
+    set_limit(&server, "1");
+    go.send_timeout((), CAP)?;
+    expect_report(&reports, "could not acknowledge");
+    assert_eq!(length(), 1);
+
+    set_limit(&server, "0");
+    eventually(CAP, || (length() == 2).then_some(()).ok_or("no follow-up"));
     Ok(())
 }
 

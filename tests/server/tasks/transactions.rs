@@ -86,6 +86,15 @@ fn what_could_not_be_sent_fails_before_the_commit() {
     }
 }
 
+#[test]
+fn a_text_past_the_limit_is_refused_unread() -> TaskResult {
+    let client = TestClient::new();
+    let text = Task::<u32>::new("job").prepare(&client).to_text(&1)? + &" ".repeat(128 << 20);
+    let error = client.send_text(&text).expect_err("refused");
+    assert!(error.to_string().contains("longer than 134217728 bytes"), "{error}");
+    Ok(())
+}
+
 type Table = Arc<Mutex<Vec<(usize, String)>>>;
 
 /// The channel gets a message for each `select`.

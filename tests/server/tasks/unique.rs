@@ -9,10 +9,10 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::{bounded, unbounded};
-use harness::{CAP, Reply, eventually};
-use taskrunner::runner::{Context, ErrorKind, Task};
+use harness::{CAP, Reply, Server, eventually, wait_until};
+use taskrunner::runner::{Context, ErrorKind, Task, TaskResult};
 
-use super::{QueueFixture, noting};
+use super::{QueueFixture, noting, runner_at};
 
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -178,4 +178,26 @@ fn a_lock_that_cannot_be_released_holds_nothing_up() {
     runner.stop(CAP).expect("it stops");
     assert_eq!(noted.try_iter().count(), 49);
     assert_eq!(fixture.server.command(&["HGET", "taskrunner:unique:odd", "some"]).text(), "data");
+}
+
+#[test]
+fn on_a_cluster_a_lock_that_cannot_be_released_before_a_follow_up_is_released_later() -> TaskResult {
+    let (server, task) = (Server::start(), Task::<()>::new("first").unique(60 * MINUTE));
+    let ((go, may_go), (work, follow_ups)) = (bounded(0), noting::<()>());
+    let run = move |context: &Context, ()| -> TaskResult {
+        (0..2).try_for_each(|_| may_go.recv_timeout(CAP))?;
+        Ok(context.then(Task::<()>::new("second"), &())?)
+    };
+    let runner = runner_at(&server.cluster_url()).task(&task, run).task("second", work).start()?;
+    let locks = || server.command(&["KEYS", "*taskrunner:unique:*"]).list().len();
+    task.dispatch(runner.client(), &())?;
+    go.send_timeout((), CAP)?;
+    server.command(&["ACL", "SETUSER", "default", "-del"]);
+    go.send_timeout((), CAP)?;
+    follow_ups.recv_timeout(CAP)?;
+    assert_eq!(locks(), 1);
+
+    server.command(&["ACL", "SETUSER", "default", "+del"]);
+    wait_until(|| locks() == 0);
+    Ok(())
 }

@@ -224,6 +224,27 @@ mod tests {
     }
 
     #[test]
+    fn a_full_queue_that_may_drop_nothing_is_stuck_once_it_keeps_failing() {
+        struct Kept;
+        impl Operation for Kept {
+            const MAX_WAITING: Option<usize> = None;
+
+            fn send(
+                _: &mut Vec<Self>,
+                _: &mut OperationContext<'_>,
+            ) -> Result<(), crate::runner::error::Error> {
+                unreachable!("the test sends nothing")
+            }
+        }
+
+        let (mut queue, now) = (OperationQueue::default(), Instant::now());
+        queue.record(false, now);
+        queue.record(false, now + 2 * LONGEST_PAUSE);
+        (0..20_000).for_each(|_| queue.push(Kept));
+        assert_eq!((queue.items.len(), queue.load()), (20_000, SettlerLoad::Stuck));
+    }
+
+    #[test]
     fn a_queue_whose_calls_fail_and_succeed_in_turn_does_not_hold_up_fetching() {
         let mut queue = OperationQueue::<Arc<str>>::default();
         let now = Instant::now();
