@@ -95,7 +95,7 @@ impl Client {
     ///
     /// let client = Client::builder("redis://127.0.0.1/", "shop").connect()?;
     /// println!("by task: {:?}", client.count_dead_letters(&DeadLetterFilter::all())?);
-    /// let mails = DeadLetterFilter::all().task("mail");
+    /// let mails = DeadLetterFilter::all().own_group().task("mail");
     /// for letter in client.dead_letters(&mails, 10)? {
     ///     println!("{:?} failed with {:?}", letter.payload, letter.error);
     /// }

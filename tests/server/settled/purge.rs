@@ -255,6 +255,20 @@ fn purge_and_then_forget_retires_a_dead_group() {
 }
 
 #[test]
+fn after_forget_an_unfinished_batch_and_a_cancellation_expire() {
+    let shop = Shop::new();
+    let _open = shop.client.batch(plain(), &1).expect("a batch");
+    shop.server.command(&["ZADD", "shop:queue:cancelled:shop", "1e15", "1-1"]);
+    let have_expiries = || {
+        ["records", "expiries", "cancelled"]
+            .map(|name| shop.server.command(&["PTTL", &format!("shop:queue:{name}:shop")]).int() > 0)
+    };
+    assert_eq!(have_expiries(), [false; 3]);
+    shop.forget(Tool::Library).expect("it is forgotten");
+    assert_eq!(have_expiries(), [true; 3]);
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_refused_forget_a_purge_and_another_forget_retire_a_dead_group() {
     for new in [Shop::new, Shop::on_a_cluster] {

@@ -120,3 +120,13 @@ fn a_cancellation_outlasts_the_eviction_of_every_key_with_an_expiry() -> TaskRes
     assert!(ran.is_empty());
     Ok(())
 }
+
+#[test]
+fn the_leader_deletes_an_old_cancellation_whose_task_nobody_has_seen_end() -> TaskResult {
+    let fixture = QueueFixture::new("evicted");
+    let cancelled = format!("{STREAM}:cancelled:{}", fixture.group);
+    fixture.server.command(&["ZADD", &cancelled, "1", "1-1", "1e15", "1-2"]);
+    let _runner = fixture.builder().task("mail", noting::<u32>().0).start()?;
+    wait_until(|| fixture.server.command(&["ZCARD", &cancelled]).int() == 1);
+    Ok(())
+}

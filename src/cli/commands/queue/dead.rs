@@ -45,7 +45,7 @@ pub(super) fn requeue(options: &DeadChangeOptions, console: &Console) -> Result<
         return dry_run(Preview { action: "requeue", tasks, superseded }, &target, options, console);
     }
     console.begin("requeueing dead letters");
-    let missing = missing_task_ids(&target, options)?;
+    let missing = missing_task_ids(&target, options, &filter)?;
     let done = target.client.requeue(&filter).map_err(write_error)?;
     let json = JsonObject::new("requeued", done.tasks).field("duplicates", done.duplicates.as_slice());
     let json = if done.superseded.is_empty() { json } else { json.field("superseded", &done.superseded) };
@@ -77,7 +77,7 @@ pub(super) fn delete(options: &DeadChangeOptions, console: &Console) -> Result<(
         return dry_run(Preview { action: "delete", tasks, superseded: 0 }, &target, options, console);
     }
     console.begin("deleting dead letters");
-    let missing = missing_task_ids(&target, options)?;
+    let missing = missing_task_ids(&target, options, &filter.for_deletion())?;
     let count = target.client.delete_dead_letters(&filter).map_err(write_error)?;
     print_outcome("deleted", count, JsonObject::new("deleted", count), &target, options, console)?;
     check_all_found(options, count, &missing)
@@ -140,10 +140,14 @@ fn add_notes(target: &Target<'_>, is_empty: bool, console: &Console) {
 }
 
 /// The task ids that select nothing. A count cannot tell, because a task has a dead letter for each group that gave it up.
-fn missing_task_ids(target: &Target<'_>, options: &DeadChangeOptions) -> Result<Vec<String>, CliError> {
+fn missing_task_ids(
+    target: &Target<'_>,
+    options: &DeadChangeOptions,
+    filter: &DeadLetterFilter,
+) -> Result<Vec<String>, CliError> {
     let mut ids = options.which.task_ids.clone();
     if !ids.is_empty() {
-        let found = target.client.dead_letters(&options.filter()?, u32::MAX).map_err(read_error)?;
+        let found = target.client.dead_letters(filter, u32::MAX).map_err(read_error)?;
         ids.retain(|id| !found.iter().any(|letter| letter.task_id.as_ref() == Some(id)));
     }
     Ok(ids)

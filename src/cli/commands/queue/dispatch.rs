@@ -32,7 +32,9 @@ pub(super) fn run(options: &DispatchOptions, console: &Console) -> Result<(), Cl
 
 /// Each queue counts a task's limits separately, so in any but the declared one they would apply twice.
 fn use_declared_queue(target: &mut Target<'_>, options: &DispatchOptions) -> Result<(), CliError> {
-    let queue = target.inspector.queue_of(&options.task).map_err(write_error)?;
+    let queue = target.inspector.queue_of(&options.task);
+    let queue =
+        queue.map_err(|error| write_error(error.and("; with --queue, the task's queue is not looked up")))?;
     let Some(queue) = queue.filter(|queue| queue != target.queue()) else { return Ok(()) };
     let declared = target.client.for_queue(&queue).map_err(usage)?;
     // The declaration of a queue that has been retired stays in Redis.
@@ -42,7 +44,8 @@ fn use_declared_queue(target: &mut Target<'_>, options: &DispatchOptions) -> Res
     // A deploy can change the declaration between two attempts.
     if options.idempotency_key.is_some() {
         return Err(usage(format!(
-            "an idempotency key applies to one queue, so name it with --queue; the task's workers have declared {queue:?}"
+            "an idempotency key applies to one queue, so name it with --queue: that of an earlier attempt, or else {queue:?}, \
+             which the task's workers have declared"
         )));
     }
     target.client = declared;

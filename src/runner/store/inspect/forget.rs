@@ -9,6 +9,7 @@ use crate::runner::error::Error;
 use crate::runner::store::reply::{malformed, text_pairs};
 use crate::runner::store::{Script, Session, script};
 
+const FORGET_RECORDS: Script = script!("inspect/forget_records");
 const FORGET_SCHEDULES: Script = script!("inspect/forget_schedules");
 /// About how many fields one `HSCAN` looks at.
 const SCAN_STEP: usize = 500;
@@ -28,6 +29,10 @@ impl InspectionStore<'_> {
             {
                 return Err(Error::call(format!("delete {:?}", keys.stored_schedules()), error));
             }
+            let expiring = FORGET_RECORDS.eval(&[&keys.records(), &keys.expiries(), &keys.cancelled()]);
+            self.session
+                .send(&keys.stream, &expiring)
+                .map_err(|error| Error::call(format!("let {:?} expire", keys.records()), error))?;
             records.extend([
                 keys.declarations(),
                 keys.paused(),

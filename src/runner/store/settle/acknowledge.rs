@@ -93,7 +93,7 @@ impl EndingStore<'_> {
         if has_cancelled_tasks {
             // The empty member keeps the command valid if no task has ended.
             let zrem = with_ids(cmd("ZREM").arg(&cancelled_key).arg(""), ended.map(Entry::task_id));
-            // If this fails, the ids do no harm, and expire.
+            // If this fails, the ids do no harm, and the leader deletes them once they are old.
             self.session.send(&cancelled_key, &zrem).ok();
         }
         Ok(Acknowledged { deleted: deleted.map(|reply| reply.map(drop)), unlocked })

@@ -71,5 +71,6 @@ else
   end
 end
 endings.commit()
-if place == 'report' then forget_old_cancellations(queue.cancelled) end
+-- Every pass ends here.
+if place == 'handed back' and not cursor then forget_old_cancellations(queue.cancelled) end
 return {cursor or false, count, seen}

@@ -142,6 +142,27 @@ fn task_ids_and_dead_letter_ids_are_never_confused() {
 }
 
 #[test]
+fn deleting_by_task_id_fails_if_the_letter_is_another_groups() {
+    let shop = Shop::new();
+    shop.dispatch("mail 1");
+    shop.0.command(&[
+        "XADD",
+        "shop:queue:dead",
+        "*",
+        "payload",
+        "{}",
+        "id",
+        "5-0",
+        "group",
+        "other",
+        "error",
+        "down",
+    ]);
+    assert_has(&shop.run("dead delete --task-id 5-0").exits(1).1, &["--task-id 5-0:"]);
+    assert_eq!(shop.json("dead list --task-id 5-0").len(), 1);
+}
+
+#[test]
 fn a_purge_that_may_not_read_another_queues_outbox_says_that_it_is_incomplete() {
     let shop = Shop::new();
     shop.dispatch("mail 1 --queue urgent");
