@@ -4,7 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use crossbeam_channel::{bounded, unbounded};
-use harness::{CAP, Reply, eventually, wait_until};
+use harness::{CAP, Reply, Server, eventually, wait_until};
 use taskrunner::runner::{
     AnyTask, Cancellation, Client, Completion, Context, DeadLetterFilter, ErrorKind, Retry, Task, TaskResult,
 };
@@ -160,6 +160,24 @@ fn a_cancelled_task_is_neither_tried_again_nor_a_dead_letter_if_its_instance_has
         assert!(runs.is_empty(), "with {retries} retries");
         eventually(CAP, || runner.dispatch("fails", &()));
     }
+}
+
+#[test]
+fn on_a_cluster_a_cancelled_task_is_no_dead_letter_if_its_instance_has_not_heard_of_it() -> TaskResult {
+    let (server, task) = (Server::start(), Task::<()>::new("fails").retries(0));
+    let ((started, starts), (go, may_go)) = (unbounded(), bounded::<()>(0));
+    let work = move |_: &Context, ()| -> TaskResult {
+        started.send(())?;
+        Ok(may_go.recv_timeout(CAP)?)
+    };
+    let runner = runner_at(&server.cluster_url()).task(&task, work).start()?;
+    let id = task.dispatch(runner.client(), &())?;
+    starts.recv_timeout(CAP)?;
+    server.command(&["ZADD", "{g:queue}:cancelled:g", "1e15", &id]);
+    drop(go);
+    wait_until(|| server.command(&["XLEN", "g:queue"]).int() == 0);
+    assert_eq!(runner.client().stats()?.dead_letters, 0);
+    Ok(())
 }
 
 #[test]

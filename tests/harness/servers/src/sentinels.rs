@@ -122,7 +122,7 @@ fn master_of(sentinel: &Server) -> u16 {
 fn state(sentinel: &Server) -> (String, usize, usize) {
     let reply = sentinel.command(&["SENTINEL", "MASTER", MASTER]);
     let field = |name| {
-        let mut pairs = reply.list().chunks_exact(2);
+        let mut pairs = reply.list().as_chunks::<2>().0.iter();
         let pair = pairs.find(|pair| pair[0].text() == name);
         pair.unwrap_or_else(|| panic!("no {name} in {reply:?}"))[1].text().to_owned()
     };
