@@ -7,6 +7,7 @@ macro_rules! pages {
     ($($page:ident)*) => {$(
         #[doc = include_str!("guide/links.md")]
         #[doc = include_str!(concat!("guide/", stringify!($page), ".md"))]
+        #[allow(rustdoc::redundant_explicit_links, reason = "they override the file paths")]
         pub mod $page {}
     )*};
 }
