@@ -35,6 +35,28 @@ fn large_tasks_behind_tiny_ones_arrive_in_bounded_replies() -> TaskResult {
 }
 
 #[test]
+#[ignore = "slow"]
+fn large_tasks_in_an_empty_queue_beside_a_backlog_arrive_in_bounded_replies() -> TaskResult {
+    let fixture = QueueFixture::new("bounded");
+    let endless = taskrunner::runner::Task::<()>::new("endless").queue("busy");
+    let client = fixture.client().connect()?;
+    // The tiny tasks end with a large fetch.
+    fixture.fill(250);
+    assert!(endless.dispatch_many(&client, [(); 5000]).iter().all(Result::is_ok));
+    limit_replies(&fixture, "14mb");
+    let follow_up = endless.clone();
+    let builder = fixture.builder().add_queue("busy").workers(300).task("note", noting::<IgnoredAny>().0);
+    let _runner =
+        builder.task(&endless, move |context: &Context, ()| context.then(&follow_up, &())).start()?;
+    fixture.wait_until_empty();
+
+    add_large(&fixture, 20, 1 << 20);
+    fixture.wait_until_empty();
+    assert!(!fixture.server.log().contains("output buffer limits"));
+    Ok(())
+}
+
+#[test]
 fn a_fetch_that_waits_asks_for_at_most_100_tasks() -> TaskResult {
     let fixture = QueueFixture::new("bounded");
     let mut commands = fixture.server.monitor(CAP);

@@ -49,8 +49,8 @@ pub(crate) struct QueueRead<'a> {
     pub(crate) store: &'a QueueStore,
     /// The most entries from this queue: at least 1.
     pub(crate) most: u32,
-    /// How many of them probably fit into a reply. Any further ones are read in steps, while the bytes last.
-    pub(crate) fitting: u32,
+    /// How many of them a script reads before it counts their bytes. Further steps follow while those last.
+    pub(crate) first_step: u32,
 }
 
 /// What a read has found in one queue.
@@ -152,7 +152,7 @@ fn read_by_script(
     let mut eval = READ_NEW.eval(&streams);
     eval.arg(&keys.group).arg(request.consumer).arg(request.count).arg(READ_BYTES);
     for queue in request.queues {
-        eval.arg(queue.most).arg(queue.fitting);
+        eval.arg(queue.most).arg(queue.first_step);
     }
 
     let read = Request::one(&keys.stream, &eval).pack_lists_at(SCRIPT_STRINGS_DEPTH);
@@ -225,7 +225,7 @@ mod tests {
         let mut connection = store.connection(&Arc::default(), CAP);
         store.session(&mut connection).consumer_group().create().expect("a new group");
 
-        let queues = [QueueRead { store: &store, most: count, fitting: count }];
+        let queues = [QueueRead { store: &store, most: count, first_step: count }];
         let request = ReadRequest { queues: &queues, consumer: "worker", count, block: None };
         let mut found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
         let strings = |entry: &Entry| {
@@ -282,7 +282,7 @@ mod tests {
             let queues = Vec::from_iter(stores.iter().zip(most).map(|(store, most)| QueueRead {
                 store,
                 most,
-                fitting: 1,
+                first_step: 1,
             }));
             let request = ReadRequest { queues: &queues, consumer: "worker", count, block: None };
             let found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
@@ -308,7 +308,7 @@ mod tests {
         server.command(&["XADD", "g:a", "*", "payload", "{}"]);
         server.command(&["SET", "g:b", "no stream"]);
 
-        let queues = stores.each_ref().map(|store| QueueRead { store, most: 10, fitting: 10 });
+        let queues = stores.each_ref().map(|store| QueueRead { store, most: 10, first_step: 10 });
         let request = ReadRequest { queues: &queues, consumer: "worker", count: 10, block: None };
         let found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
         let outcomes = Vec::from_iter(found.iter().map(|found| (found.entries.len(), found.has_failed)));

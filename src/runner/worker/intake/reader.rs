@@ -27,6 +27,9 @@ use crate::runner::worker::running::expiry::{can_expire, uncount_expiring};
 
 /// How soon a sleeping thread notices that a queue was resumed or may be tried again.
 pub(super) const SHORT_SLEEP: Duration = Duration::from_millis(50);
+/// The earlier entries of an empty queue say nothing about the size of its next ones. Asking for two shows at once that a single
+/// entry is the last.
+const FIRST_STEP_IF_EMPTY: u32 = 2;
 
 /// The connection of a fetcher or a watcher, and what it knows of its queues. Its methods name a queue by its index among those.
 pub(super) struct Reader<'a> {
@@ -164,17 +167,18 @@ impl<'a> Reader<'a> {
         count: u32,
         block: Option<Duration>,
     ) -> Vec<ReadOutcome> {
+        let mut all_fitting = 0;
         let queue_read = |&index: &usize| {
             let queue = self.sources[index].queue;
             // A count of 0 would read all entries.
-            QueueRead {
-                store: &queue.store,
-                most: queue.room_for(count).max(1),
-                fitting: queue.intake.fetch_sizes().next(),
-            }
+            let most = queue.room_for(count).max(1);
+            let fitting = queue.intake.fetch_sizes().next();
+            all_fitting += most.min(fitting);
+            let first_step = if queue.intake.is_empty() { FIRST_STEP_IF_EMPTY } else { fitting };
+            QueueRead { store: &queue.store, most, first_step }
         };
         let queues = Vec::from_iter(indices.iter().map(queue_read));
-        let count = count.min(queues.iter().map(|queue| queue.most.min(queue.fitting)).sum());
+        let count = count.min(all_fitting);
         let consumer = Arc::clone(&self.consumer);
 
         match self
