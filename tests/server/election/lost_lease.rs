@@ -98,6 +98,20 @@ fn a_new_process_does_not_win_a_lease_that_was_lost_with_its_record() {
     });
 }
 
+/// The Sentinels can fail back to a former primary before they have made it a replica.
+#[test]
+fn a_new_process_does_not_win_on_a_former_primary_that_is_promoted_again() {
+    side_by_side(["SLAVEOF", "REPLICAOF"], |promotion| {
+        let former = Server::start();
+        ok(&former, &[promotion, "NO", "ONE"]);
+        lead_and_stop(&former);
+        let replacement = Server::start();
+        let leader = CutOff::start(&replacement);
+        ok(&former, &[promotion, "NO", "ONE"]);
+        leader.outlasts(&standby(&former.plain_url()), &former);
+    });
+}
+
 #[test]
 fn everybody_waits_for_the_ttl_that_a_standby_has_seen() {
     let mut server = Server::start();
