@@ -186,6 +186,9 @@ impl Cluster {
     fn remove(&mut self, mut node: Server) {
         self.cli(&format!("--cluster del-node {} {}", self.entry(), id(&node)));
         if self.removed.len() % 2 == 1 {
+            // As the guide asks, a write may first finish its wait for a removed replica.
+            let is_waiting = |client: &str| client.contains("flags=b") && client.contains("cmd=wait");
+            harness::wait_until(|| !node.command(&["CLIENT", "LIST"]).text().lines().any(is_waiting));
             node.kill();
         }
         self.removed.push(node);
