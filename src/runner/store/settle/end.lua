@@ -178,7 +178,8 @@ local function open_endings(queue, lock_keys, dead_keys)
     if workflow and workflow.is_used then
       workflow.check()
     elseif deletes_run_records then
-      check_access(queue.records, 'HDEL')
+      check_access(queue.records, 'HDEL', 'HGET')
+      check_access(queue.expiries, 'ZSCORE')
     end
 
     -- If the limits write first, they check for themselves.
