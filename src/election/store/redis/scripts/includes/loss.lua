@@ -18,10 +18,7 @@ end
 -- Whether the server may have deleted a key without an expiry on its own, or with all the others. It does not
 -- say when.
 local function has_dropped_keys()
-  local calls = read_info('commandstats')
-  for _, command in ipairs({'flushall', 'flushdb', 'swapdb'}) do
-    if calls:find('\ncmdstat_' .. command .. ':calls=[1-9]') then return true end
-  end
+  if count_calls('flushall', 'flushdb', 'swapdb') > 0 then return true end
   return read_info('stats'):find('\nevicted_keys:[1-9]') and read_info('memory'):find('\nmaxmemory_policy:allkeys')
 end
 

@@ -2,15 +2,6 @@
 --#include "../../../../../lua/time.lua"
 --#include "server_info.lua"
 
--- How often the server was given a role.
-local function count_role_changes()
-  local calls, count = read_info('commandstats'), 0
-  for _, command in ipairs({'slaveof', 'replicaof'}) do
-    count = count + tonumber((info_field(calls, 'cmdstat_' .. command) or ''):match('^calls=(%d+)') or 0)
-  end
-  return count
-end
-
 -- Returns an id that changes when the server restarts or is promoted, and for how many ms it has had that id at least.
 -- Returns nothing if the server does not tell.
 local function identify_server()
@@ -21,7 +12,7 @@ local function identify_server()
   -- A promotion keeps the run id. `master_replid` would do, but it also changes with a backup.
   local former_primary = info_field(read_info('replication'), 'master_replid2') or ''
   -- The Sentinels can fail back to a former primary before they have made it a replica. Only their command shows that.
-  local role_changes = count_role_changes()
+  local role_changes = count_calls('slaveof', 'replicaof')
   local id = run_id:sub(1, 16) .. ':' .. former_primary:sub(1, 16) .. ':' .. role_changes
   local was_promoted = role_changes > 0 or former_primary:find('[^0]')
   if was_promoted then return id, 0 end

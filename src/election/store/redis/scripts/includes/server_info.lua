@@ -16,3 +16,13 @@ local function info_field(text, field)
   local _, colon = text:find('\n' .. field .. ':', 1, true)
   return colon and text:match('^%S+', colon + 1)
 end
+
+-- How often these commands were called since the server has started, or has reset its statistics.
+local function count_calls(...)
+  local stats, count = read_info('commandstats'), 0
+  for _, command in ipairs({...}) do
+    local field = info_field(stats, 'cmdstat_' .. command) or ''
+    count = count + tonumber(field:match('^calls=(%d+)') or 0)
+  end
+  return count
+end
