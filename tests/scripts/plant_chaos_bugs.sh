@@ -40,8 +40,8 @@ plant() {
 
 plant lease-on-old-primary sentinel 'two leaders' src/election/store/redis/session/primary.rs \
     'SentinelProof::NotNeeded => return results,' '_ if true => return results, SentinelProof::NotNeeded => return results,'
-plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/connection.rs \
-    'let mut confirmed = None;' 'let (mut confirmed, replicas) = (None, replicas.min(0));'
+plant dispatch-without-replicas sentinel 'lost durable task' src/runner/store/connection/confirming.rs \
+    'result = connection.confirm(' 'let _ = connection.confirm('
 plant unchecked-acknowledgement one_server 'early batch|miscounted batch|enqueued twice' src/runner/store/settle/end_runs.lua \
     'if row and row[2] == consumer and row[4] == deliveries then' 'row = {} do'
 plant failed-job-keeps-lease one_server 'no working leader' src/election/rules/machine/leading.rs \
