@@ -90,18 +90,24 @@ fn tasks_whose_end_adds_data_wait_for_memory_and_hold_up_no_others() -> TaskResu
 fn a_follow_up_waits_for_memory_if_its_task_stays_in_the_stream() -> TaskResult {
     let (server, queue) = (Server::start(), Queue::default().delete_on_ack(false));
     let client = Client::builder(server.url(), "shop").queue(queue.clone()).call_limit(CAP).connect()?;
-    let (task, length) = (Task::<u32>::new("count down"), || server.command(&["XLEN", "shop:queue"]).int());
-    let ((go, may_go), follow_up) = (crossbeam_channel::bounded(0), task.clone());
-    let run = move |context: &Context, left: u32| -> TaskResult {
-        (0..2 * left).try_for_each(|_| may_go.recv_timeout(CAP))?;
-        Ok((0..left).try_for_each(|_| context.then(&follow_up, &0))?)
+    let (first, second) = (Task::<()>::new("first"), Task::<()>::new("second"));
+    let length = || server.command(&["XLEN", "shop:queue"]).int();
+    let ((started, starts), (go, may_go)) = (unbounded(), unbounded());
+    let run = move |context: &Context, ()| -> TaskResult {
+        started.send(())?;
+        may_go.recv_timeout(CAP)?;
+        Ok(context.then(&second, &())?)
     };
     let (instance, reports) = reporting(&server.url());
-    let _runner = instance.queue(queue).task(&task, run).start()?;
-    task.dispatch(&client, &1)?;
-    go.send_timeout((), CAP)?;
+    let _runner = instance
+        .queue(queue)
+        .task(&first, run)
+        .task("second", |_: &Context, ()| TaskResult::Ok(()))
+        .start()?;
+    first.dispatch(&client, &())?;
+    starts.recv_timeout(CAP)?;
     set_limit(&server, "1");
-    go.send_timeout((), CAP)?;
+    go.send(())?;
     expect_report(&reports, "could not acknowledge");
     assert_eq!(length(), 1);
 

@@ -183,17 +183,19 @@ fn a_lock_that_cannot_be_released_holds_nothing_up() {
 #[test]
 fn on_a_cluster_a_lock_that_cannot_be_released_before_a_follow_up_is_released_later() -> TaskResult {
     let (server, task) = (Server::start(), Task::<()>::new("first").unique(60 * MINUTE));
-    let ((go, may_go), (work, follow_ups)) = (bounded(0), noting::<()>());
+    let ((started, starts), (go, may_go)) = (unbounded(), unbounded());
+    let (work, follow_ups) = noting::<()>();
     let run = move |context: &Context, ()| -> TaskResult {
-        (0..2).try_for_each(|_| may_go.recv_timeout(CAP))?;
+        started.send(())?;
+        may_go.recv_timeout(CAP)?;
         Ok(context.then(Task::<()>::new("second"), &())?)
     };
     let runner = runner_at(&server.cluster_url()).task(&task, run).task("second", work).start()?;
     let locks = || server.command(&["KEYS", "*taskrunner:unique:*"]).list().len();
     task.dispatch(runner.client(), &())?;
-    go.send_timeout((), CAP)?;
+    starts.recv_timeout(CAP)?;
     server.command(&["ACL", "SETUSER", "default", "-del"]);
-    go.send_timeout((), CAP)?;
+    go.send(())?;
     follow_ups.recv_timeout(CAP)?;
     assert_eq!(locks(), 1);
 

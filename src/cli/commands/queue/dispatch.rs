@@ -34,7 +34,7 @@ pub(super) fn run(options: &DispatchOptions, console: &Console) -> Result<(), Cl
 fn use_declared_queue(target: &mut Target<'_>, options: &DispatchOptions) -> Result<(), CliError> {
     let queue = target.inspector.queue_of(&options.task);
     let queue =
-        queue.map_err(|error| write_error(error.and("; with --queue, the task's queue is not looked up")))?;
+        queue.map_err(|error| write_error(error.and("; pass --queue to dispatch without this lookup")))?;
     let Some(queue) = queue.filter(|queue| queue != target.queue()) else { return Ok(()) };
     let declared = target.client.for_queue(&queue).map_err(usage)?;
     // The declaration of a queue that has been retired stays in Redis.

@@ -167,17 +167,17 @@ impl<'a> Reader<'a> {
         count: u32,
         block: Option<Duration>,
     ) -> Vec<ReadOutcome> {
+        let mut queues = Vec::with_capacity(indices.len());
         let mut all_fitting = 0;
-        let queue_read = |&index: &usize| {
+        for &index in indices {
             let queue = self.sources[index].queue;
             // A count of 0 would read all entries.
             let most = queue.room_for(count).max(1);
             let fitting = queue.intake.fetch_sizes().next();
-            all_fitting += most.min(fitting);
             let first_step = if queue.intake.is_empty() { FIRST_STEP_IF_EMPTY } else { fitting };
-            QueueRead { store: &queue.store, most, first_step }
-        };
-        let queues = Vec::from_iter(indices.iter().map(queue_read));
+            queues.push(QueueRead { store: &queue.store, most, first_step });
+            all_fitting += most.min(fitting);
+        }
         let count = count.min(all_fitting);
         let consumer = Arc::clone(&self.consumer);
 
