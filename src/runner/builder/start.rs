@@ -252,6 +252,9 @@ impl SharedParts {
             queues: queues.iter().map(|_| QueueCounters::default()).collect(),
         };
 
+        let weights = queues.iter().map(|queue| queue.store.options.weight).collect();
+        let pool = Pool::new(weights, self.settings.is_strict);
+
         Instance {
             store: self.store,
             queues,
@@ -273,7 +276,7 @@ impl SharedParts {
             interrupting,
             exiting: self.exiting,
             schedule_watch: self.schedule_watch,
-            pool: Pool::default(),
+            pool,
             suspects: Default::default(),
             wakeups: self.wakeups,
             counters,

@@ -1,10 +1,12 @@
-//! In which order an instance fetches from its queues.
+//! Whose task a free worker starts next, and what has to be fetched for that.
+
+use std::cmp::Reverse;
 
 /// What one task of a queue with weight 1 adds to its position.
 const STEP: u128 = 1 << 64;
 
-/// Shares tasks among queues by stride scheduling: each fetched task moves its queue forward by the inverse of its weight,
-/// and the queue that is furthest behind goes next.
+/// Shares the workers among the queues by stride scheduling: each start moves its queue forward by the inverse of its weight,
+/// and the queue that is furthest behind goes next. Under *strict* priority, no queue moves, so the highest weight goes next.
 #[derive(Debug)]
 pub(crate) struct Turns {
     weights: Vec<u32>,
@@ -12,82 +14,94 @@ pub(crate) struct Turns {
     positions: Vec<u128>,
 }
 
+/// What a fetcher knows when it plans a fetch. Queues are named by their indices.
+#[derive(Debug, Default)]
+pub(crate) struct FetchDemand {
+    /// The queues that may be read now, and probably have entries.
+    pub(crate) ready: Vec<usize>,
+    /// Those that may be read now, but were empty at their last read.
+    pub(crate) empty: Vec<usize>,
+    /// How many entries the queue with the highest weight may give.
+    pub(crate) longest_turn: u32,
+    /// How many entries the instance would now hold at most.
+    pub(crate) most_held: u64,
+}
+
+/// One queue's part in a fetch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Turn {
+    pub(crate) queue: usize,
+    /// The most entries that it may give.
+    pub(crate) most: u32,
+}
+
 impl Turns {
-    /// All weights are above zero. If `is_strict`, the highest weight always goes first.
+    /// All weights are above zero.
     pub(crate) fn new(weights: Vec<u32>, is_strict: bool) -> Self {
         Self { positions: vec![0; weights.len()], weights, is_strict }
     }
 
-    /// Puts queues into the order of their turns.
-    pub(crate) fn sort(&self, queues: &mut [usize]) {
-        queues.sort_unstable_by_key(|&queue| (self.positions[queue], u32::MAX - self.weights[queue], queue));
+    /// Chooses which of these queues starts a task, and charges it for that.
+    pub(crate) fn start(&mut self, startable: impl Iterator<Item = usize>) -> Option<usize> {
+        let queue = startable.min_by_key(|&queue| self.rank(queue, 0))?;
+        self.positions[queue] += self.stride(queue);
+        Some(queue)
     }
 
-    /// No queue owes more than `most_held` tasks: as many as the instance would now hold. Otherwise, after fetching 1,000 short
-    /// tasks, a queue would wait for 1,000 long ones of another.
-    pub(crate) fn limit_debts(&mut self, most_held: u64) {
-        for (position, weight) in self.positions.iter_mut().zip(&self.weights) {
-            *position = (STEP / u128::from(*weight) * u128::from(most_held)).min(*position);
+    /// Orders the queues by when their next unfetched task is due. `at_hand` has each queue's number of fetched tasks that
+    /// a free worker could start.
+    ///
+    /// A worker starts whatever is at hand. So a queue gives only what its weight allows beside the ready queues behind it.
+    pub(crate) fn plan_fetch(&mut self, demand: &FetchDemand, at_hand: &[usize]) -> Vec<Turn> {
+        let with_tasks_at_hand = (0..at_hand.len()).filter(|&queue| at_hand[queue] > 0);
+        self.level(with_tasks_at_hand.chain(demand.ready.iter().copied()), demand.most_held);
+
+        let ready = demand.ready.iter().map(|&queue| (queue, true));
+        let mut order = Vec::from_iter(ready.chain(demand.empty.iter().map(|&queue| (queue, false))));
+        order.sort_unstable_by_key(|&(queue, _)| self.rank(queue, at_hand[queue]));
+
+        let mut turns = Vec::with_capacity(order.len());
+        let mut highest_behind = 0;
+        for (queue, is_ready) in order.into_iter().rev() {
+            let weight = u64::from(self.weights[queue]);
+            let most = (u64::from(demand.longest_turn) * weight).div_ceil(weight.max(highest_behind));
+            turns.push(Turn { queue, most: most as u32 });
+            if is_ready {
+                highest_behind = highest_behind.max(weight);
+            }
+        }
+        turns.reverse();
+        turns
+    }
+
+    /// All queues, the one whose task is due first at the front.
+    pub(crate) fn order(&self) -> Vec<usize> {
+        let mut queues = Vec::from_iter(0..self.weights.len());
+        queues.sort_unstable_by_key(|&queue| self.rank(queue, 0));
+        queues
+    }
+
+    /// Counts all positions from that of the last among the queues that have tasks. So a queue without any saves up no turns.
+    ///
+    /// No queue stays ahead by more than `most_held` tasks. Otherwise, after starting 1,000 short tasks during one fetch, it
+    /// would wait for 1,000 long ones of another.
+    fn level(&mut self, with_tasks: impl Iterator<Item = usize>, most_held: u64) {
+        let last = with_tasks.map(|queue| self.positions[queue]).min().unwrap_or(u128::MAX);
+        for queue in 0..self.positions.len() {
+            let lead = self.positions[queue].saturating_sub(last);
+            self.positions[queue] = lead.min(self.stride(queue) * u128::from(most_held));
         }
     }
 
-    /// A queue's earlier tasks no longer count against its share.
-    pub(crate) fn forgive(&mut self, queue: usize) {
-        self.positions[queue] = 0;
+    /// A queue's place in the order after this many more starts. The lowest goes first.
+    fn rank(&self, queue: usize, starts: usize) -> (u128, Reverse<u32>, usize) {
+        (self.positions[queue] + self.stride(queue) * starts as u128, Reverse(self.weights[queue]), queue)
     }
 
-    /// Records that this many tasks were fetched from a queue.
-    pub(crate) fn fetched(&mut self, queue: usize, tasks: usize) {
-        if !self.is_strict && tasks > 0 {
-            // Queues that are further behind had no tasks. They save up no turns.
-            let now = self.positions[queue];
-            self.positions.iter_mut().for_each(|position| *position = position.saturating_sub(now));
-            self.positions[queue] = STEP / u128::from(self.weights[queue]) * tasks as u128;
-        }
+    fn stride(&self, queue: usize) -> u128 {
+        if self.is_strict { 0 } else { STEP / u128::from(self.weights[queue]) }
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn shares(turns: &mut Turns, ready: &[usize], fetches: usize) -> [usize; 3] {
-        let mut shares = [0; 3];
-        for _ in 0..fetches {
-            let mut order = ready.to_vec();
-            turns.sort(&mut order);
-            let queue = order[0];
-            turns.fetched(queue, 1);
-            shares[queue] += 1;
-        }
-        shares
-    }
-
-    #[test]
-    fn queues_share_by_weight_and_an_empty_one_saves_up_no_turns() {
-        let mut turns = Turns::new(vec![1, 6, 3], false);
-        assert_eq!(shares(&mut turns, &[0, 1, 2], 1000), [100, 600, 300]);
-        assert_eq!(shares(&mut turns, &[1, 2], 900), [0, 600, 300]);
-        assert!(matches!(shares(&mut turns, &[0, 1, 2], 100), [10..=11, 59..=60, 29..=30]));
-    }
-
-    #[test]
-    fn a_forgiven_queue_owes_nothing_and_another_no_more_than_the_instance_holds() {
-        for (is_forgiven, owed) in [(true, 0), (false, 10)] {
-            let mut turns = Turns::new(vec![1, 1, 1], false);
-            turns.fetched(0, 1000);
-            if is_forgiven {
-                turns.forgive(0);
-            }
-            turns.limit_debts(10);
-            assert_eq!(shares(&mut turns, &[0, 1], owed + 1), [1, owed, 0]);
-        }
-    }
-
-    #[test]
-    fn in_strict_order_the_highest_weight_goes_first() {
-        let mut turns = Turns::new(vec![1, 6, 3], true);
-        assert_eq!(shares(&mut turns, &[0, 1, 2], 10), [0, 10, 0]);
-        assert_eq!(shares(&mut turns, &[0, 2], 10), [0, 0, 10]);
-    }
-}
+mod tests;

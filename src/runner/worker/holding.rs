@@ -41,8 +41,6 @@ pub(super) fn hold(
     delivery: Delivery,
     cancelled: &HashSet<String>,
 ) -> Option<Arc<EntryBatch>> {
-    // Only under strict priority do the entries of a queue with a higher weight start before those that arrived earlier.
-    let priority = if instance.settings.is_strict { queue.store.options.weight } else { 0 };
     let mut batches = EntryBatch::split(consumer, delivery.entries, queue.heartbeat_interval());
 
     for batch in &batches {
@@ -51,7 +49,7 @@ pub(super) fn hold(
         queue.fetched.add(batch, delivery.confirmation.deadline.saturating_sub(queue.confirmation_lasts()));
 
         // The pool refuses a batch only once a stop has closed it. The stop then hands the withdrawn entries back.
-        let is_added = instance.pool.add(queue.index, priority, queue.cap.as_ref(), batch);
+        let is_added = instance.pool.add(queue.index, queue.cap.as_ref(), batch);
         if !is_added {
             queue.fetched.withdraw(batch);
         }
@@ -64,7 +62,9 @@ pub(super) fn hold(
 /// A batch stays if one of its entries has waited in vain for an instance that knows its task, since handing the entry back
 /// would restart that wait.
 pub(super) fn withdraw_waiting(instance: &Instance, queue: &QueueState) {
-    for shared in instance.pool.remove_waiting(|shared| shared.can_return_to(queue.index)) {
+    for shared in
+        instance.pool.remove_waiting(|shared| shared.queue == queue.index && shared.can_be_returned())
+    {
         queue.fetched.withdraw(&shared.batch);
     }
 }

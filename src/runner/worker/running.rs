@@ -31,6 +31,7 @@ use self::execute::execute;
 use self::failure::settle_failure;
 use self::held_task::full_id;
 use self::settle::{settle_cancelled, settle_expired, settle_other_group, settle_success};
+use super::holding::pool::TakenEntry;
 use super::instance::Instance;
 use super::instance::queue::QueueState;
 use crate::base::caught;
@@ -57,28 +58,25 @@ fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
 
 /// Processes entries until the pool shrinks or closes.
 fn work(instance: &Arc<Instance>) {
-    let pool = &instance.pool;
-    // Until it is dropped, `capped` counts this worker against the queue's cap on workers, if there is one. `busy` is a
-    // similar guard for the pool's count of busy workers.
-    while let Some((shared_batch, capped)) = pool.next_batch() {
-        let queue = &instance.queues[shared_batch.queue];
-        let batch = &shared_batch.batch;
+    let mut last_batch = None;
+    while let Some(TakenEntry { shared, index, busy }) = instance.pool.take(last_batch) {
+        let queue = &instance.queues[shared.queue];
+        let batch = &shared.batch;
 
-        while let Some((index, busy)) = pool.take(&shared_batch) {
-            // The handler catches the user's panics, so this one is ours. The entry stays pending, to be reclaimed later.
-            if let Err(panic) = caught(|| process(instance, queue, batch, index)) {
-                let entry = batch.entry(index);
-                queue.leave_pending(&entry.id);
-                batch.end_heartbeats(index);
-                instance.report_worker_panic(&full_id(queue, entry), &panic);
-            }
-
-            // A fetcher may be waiting for room under the cap. The drop makes that room, so it comes before the wake-up.
-            drop(busy);
-            if capped.is_some() {
-                instance.idle_fetchers.capped_task_ended();
-            }
+        // The handler catches the user's panics, so this one is ours. The entry stays pending, to be reclaimed later.
+        if let Err(panic) = caught(|| process(instance, queue, batch, index)) {
+            let entry = batch.entry(index);
+            queue.leave_pending(&entry.id);
+            batch.end_heartbeats(index);
+            instance.report_worker_panic(&full_id(queue, entry), &panic);
         }
+
+        // A fetcher may be waiting for room under the cap. The drop makes that room, so it comes before the wake-up.
+        drop(busy);
+        if queue.cap.is_some() {
+            instance.idle_fetchers.capped_task_ended();
+        }
+        last_batch = Some(shared);
     }
 }
 

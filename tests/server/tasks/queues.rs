@@ -49,7 +49,7 @@ fn shares(queues: &Receiver<String>, count: usize) -> [usize; 3] {
 fn full_queues_share_the_workers_by_weight() {
     on_a_server_and_a_cluster(|url| {
         NAMES.iter().for_each(|queue| fill(url, queue, 7000));
-        // The shares are exact only to within a fetch. Whenever a busy machine stalls the workers, `Turns::limit_debts`
+        // The shares are exact only to within a fetch. Whenever a busy machine stalls the workers, `Turns::level`
         // may forgive a queue one more.
         let (_runner, queues) = start(three_queues(url).batch(100));
         let shares = shares(&queues, 10_000);
@@ -91,6 +91,38 @@ fn a_fetch_from_several_queues_keeps_their_weights() {
     let (_runner, queues) = start(three_queues(&proxy.url()).add_queue("empty").batch(20));
     let shares = shares(&queues, 2000);
     assert!(matches!(shares, [1080..=1320, 500..=700, 120..=280]), "{shares:?}");
+}
+
+/// Each slow task keeps its worker. Each urgent one adds another, so that their backlog lasts.
+#[test]
+fn a_burst_of_slow_tasks_gets_the_workers_only_by_its_weight() {
+    let (near, (far, proxy), [node]) = (Server::start(), distant_server(), nodes());
+    for (url, runner_url) in
+        [(near.url(), near.url()), (far.url(), proxy.url()), (node.cluster_url(), node.cluster_url())]
+    {
+        fill(&url, "urgent", 3000);
+        let (began, queues) = unbounded();
+        let work = move |context: &Context, queue: String| -> TaskResult {
+            began.send(queue.clone())?;
+            if queue == "bulk" {
+                return Ok(context.sleep(CAP)?);
+            }
+            context.then(Task::<String>::new("note").queue("urgent"), "urgent")?;
+            Ok(context.sleep(Duration::from_millis(1))?)
+        };
+        let builder = TaskRunner::builder(runner_url, "shop").call_limit(CAP).add_queue("bulk");
+        let builder = builder.add_queue(Queue::named("urgent").weight(100)).workers(10);
+        let _runner = builder.task("note", work).start().expect("it starts");
+        shares(&queues, 500);
+
+        fill(&url, "bulk", 30);
+        let mut starts = std::iter::repeat_with(|| queues.recv_timeout(CAP).expect("a task starts"));
+        let mut until_bulk = || starts.by_ref().take_while(|queue| queue == "urgent").count();
+        until_bulk();
+        // The weights give 800. A slow task can start early when no urgent one is at hand.
+        let between: usize = (0..8).map(|_| until_bulk()).sum();
+        assert!(between >= 400, "{url}: {between}");
+    }
 }
 
 #[test]

@@ -9,14 +9,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 #[derive(Debug)]
 pub(crate) struct WorkerCap {
     max: usize,
-    /// How many workers are taking the queue's entries.
+    /// How many workers run the queue's tasks.
     workers: AtomicUsize,
     /// How many of its entries wait in the pool or run.
     entries: AtomicUsize,
 }
-
-/// Counts a worker against a cap.
-pub(crate) struct CappedWorker(Arc<WorkerCap>);
 
 impl WorkerCap {
     pub(crate) fn new(max: u32) -> Arc<Self> {
@@ -43,17 +40,12 @@ impl WorkerCap {
         self.workers.load(Ordering::SeqCst) >= self.max
     }
 
-    /// Counts the calling worker against the cap, until it drops the returned guard.
-    ///
-    /// The caller has checked [`is_reached`](Self::is_reached) under the pool's lock, which it still holds.
-    pub(super) fn enter(self: &Arc<Self>) -> CappedWorker {
+    /// Counts a worker. The caller has checked [`is_reached`](Self::is_reached) under the pool's lock, which it still holds.
+    pub(super) fn add_worker(&self) {
         self.workers.fetch_add(1, Ordering::SeqCst);
-        CappedWorker(Arc::clone(self))
     }
-}
 
-impl Drop for CappedWorker {
-    fn drop(&mut self) {
-        self.0.workers.fetch_sub(1, Ordering::SeqCst);
+    pub(super) fn remove_worker(&self) {
+        self.workers.fetch_sub(1, Ordering::SeqCst);
     }
 }

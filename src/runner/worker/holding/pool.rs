@@ -1,7 +1,7 @@
 //! The worker threads, and the entries that wait for one.
 //!
-//! - Entries wait in *batches*, sorted by priority and then by arrival, unless a queue was [moved forward](Pool::move_forward).
-//!   Several workers take entries from the same batch. A batch is *exhausted* once all its entries are taken.
+//! - Entries wait in *batches*, and each queue's batches in a *line*, in the order of their arrival. A batch is *exhausted* once
+//!   all its entries are taken. [`Turns`] chooses the line from which a free worker takes its next entry.
 //! - A queue's *cap* is the most workers that may run its tasks at once. A batch is *startable* unless it is exhausted or
 //!   its cap is reached.
 //! - The pool should have its *target* number of workers, plus *substitutes* for those whose task ignores its timeout or
@@ -11,16 +11,16 @@
 //! - *Room* is how many more entries are worth fetching. A fetcher *reserves* room before it asks the server, so that no
 //!   other fetcher fills the same room.
 
-use std::cmp::Reverse;
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::{self, Thread, ThreadId};
 use std::time::Duration;
 
-use super::cap::{CappedWorker, WorkerCap};
+use super::cap::WorkerCap;
 use crate::base::{Instant, locked};
 use crate::runner::error::Error;
+use crate::runner::model::{FetchDemand, Turn, Turns};
 use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::shared::wakeups::Wakeup;
 use crate::runner::threads::{GracePeriod, StopSignal, Threads};
@@ -28,10 +28,11 @@ use crate::runner::threads::{GracePeriod, StopSignal, Threads};
 /// The worker threads, and the entries that wait for one.
 ///
 /// Waking a thread takes longer than running a small task. So a new batch wakes one worker, which wakes the next one if
-/// it finds more entries than it takes. Workers take entries from a batch without the lock.
-#[derive(Default)]
+/// it finds more entries than it takes.
 pub(crate) struct Pool {
     state: Mutex<PoolState>,
+    /// There is nothing to choose, so a worker takes the entries of a batch without the lock.
+    has_one_queue: bool,
     /// How many entries wait for a worker.
     waiting: AtomicUsize,
     /// How many workers are processing an entry.
@@ -51,10 +52,11 @@ pub(crate) struct Pool {
     threads: Threads,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct PoolState {
-    /// The batches with entries that no worker has taken.
-    batches: VecDeque<Arc<SharedBatch>>,
+    /// For each queue, the batches with entries that no worker has taken.
+    lines: Vec<VecDeque<Arc<SharedBatch>>>,
+    turns: Turns,
     /// How many workers there should be.
     target: u32,
     /// How many more there should be, to replace workers whose tasks are [overdue](Pool::substitute).
@@ -79,22 +81,16 @@ pub(crate) struct SharedBatch {
     /// The first entry that no worker has taken. It can be past the end.
     next: AtomicUsize,
     added: Instant,
-    /// The queue's weight under strict priority, and otherwise 0.
-    priority: u32,
     cap: Option<Arc<WorkerCap>>,
-    /// Another batch has gone ahead, so the workers have to leave this one.
-    is_overtaken: AtomicBool,
-    /// It was [moved forward](Pool::move_forward). This changes only under the pool's lock.
-    is_forward: AtomicBool,
 }
 
 impl SharedBatch {
-    /// Whether the batch is from this queue and may be handed back.
+    /// Whether the batch may be handed back.
     ///
     /// A task without a handler waits an hour for an instance that has one, and is then given up. `has_waited` marks an
     /// entry whose hour is over. Handing it back would restart the wait, so its whole batch stays.
-    pub(super) fn can_return_to(&self, queue: usize) -> bool {
-        self.queue == queue && (0..self.batch.len()).all(|index| !self.batch.entry(index).has_waited)
+    pub(super) fn can_be_returned(&self) -> bool {
+        (0..self.batch.len()).all(|index| !self.batch.entry(index).has_waited)
     }
 
     /// How many entries no worker has taken.
@@ -124,9 +120,9 @@ impl SharedBatch {
         count
     }
 
-    /// Whether it has an entry left, and its queue's cap allows another worker.
-    fn is_startable(&self) -> bool {
-        self.left() > 0 && !self.cap.as_ref().is_some_and(|cap| cap.is_reached())
+    /// Whether its queue's cap allows no further worker.
+    fn is_capped(&self) -> bool {
+        self.cap.as_ref().is_some_and(|cap| cap.is_reached())
     }
 }
 
@@ -136,28 +132,59 @@ impl PoolState {
         self.target.saturating_add(self.substitutes)
     }
 
-    /// Removes batches from the front until one has an entry left. Workers take entries without the lock, so a batch stays
-    /// listed after its last entry is taken.
-    fn pop_exhausted_batches(&mut self) {
-        while self.batches.pop_front_if(|shared| shared.left() == 0).is_some() {}
-    }
+    /// Takes an entry from the queue whose turn it is. Returns its batch and its index there.
+    fn take_in_turn(&mut self) -> Option<(Arc<SharedBatch>, usize)> {
+        loop {
+            for line in &mut self.lines {
+                while line.pop_front_if(|shared| shared.left() == 0).is_some() {}
+            }
+            let is_startable =
+                |&queue: &usize| self.lines[queue].front().is_some_and(|shared| !shared.is_capped());
+            let queue = self.turns.start((0..self.lines.len()).filter(is_startable))?;
 
-    /// The most urgent batch from which a worker may take an entry now.
-    fn first_startable(&mut self) -> Option<Arc<SharedBatch>> {
-        // A batch that waits for room under its cap stays in front, and exhausted ones would pile up behind it.
-        if self.batches.front().is_some_and(|shared| shared.cap.is_some()) {
-            self.batches.retain(|shared| shared.left() > 0);
+            // A worker without the lock may have taken the last entry meanwhile.
+            let shared = &self.lines[queue][0];
+            if let Some(index) = shared.take() {
+                return Some((Arc::clone(shared), index));
+            }
         }
-        self.batches.iter().find(|shared| shared.is_startable()).cloned()
     }
 
-    /// Whether more than one entry may be waiting, so that it is worth waking a second worker.
-    fn has_several_entries(&self) -> bool {
-        self.batches.len() > 1 || self.batches.front().is_some_and(|shared| shared.left() > 1)
+    /// The batches of a queue from which a free worker could take an entry now.
+    fn startable(&self, queue: usize) -> impl Iterator<Item = &Arc<SharedBatch>> {
+        self.lines[queue].iter().filter(|shared| shared.left() > 0 && !shared.is_capped())
     }
 }
 
 impl Pool {
+    /// A pool without workers, for queues with these weights.
+    pub(crate) fn new(weights: Vec<u32>, is_strict: bool) -> Self {
+        let state = PoolState {
+            lines: vec![VecDeque::new(); weights.len()],
+            turns: Turns::new(weights, is_strict),
+            target: 0,
+            substitutes: 0,
+            workers: 0,
+            replaced: 0,
+            sleeping: Vec::new(),
+            waking: None,
+            is_closed: false,
+        };
+        Self {
+            has_one_queue: state.lines.len() == 1,
+            state: Mutex::new(state),
+            waiting: AtomicUsize::new(0),
+            busy: AtomicU32::new(0),
+            reserved: AtomicU32::new(0),
+            finished: AtomicU64::new(0),
+            room: Wakeup::default(),
+            wake_fetcher_at: AtomicU64::new(0),
+            fetchers_waiting: AtomicU32::new(0),
+            surplus: AtomicU32::new(0),
+            threads: Threads::default(),
+        }
+    }
+
     /// Sets the target number of workers. Each new thread runs a closure from `make_worker`, and surplus workers end after
     /// their task.
     pub(crate) fn resize<B: FnOnce() + Send + 'static>(
@@ -325,28 +352,33 @@ impl Pool {
         self.idle() > i64::from(self.reserved.load(Ordering::SeqCst))
     }
 
-    /// The lowest priority among the entries that will start next: the first `target` waiting ones, one for each worker. An
-    /// entry with a higher priority is worth fetching even into a full pool, since it would be among them.
+    /// From which queues to fetch, in which order, and how much from each.
+    pub(crate) fn plan_fetch(&self, demand: &FetchDemand) -> Vec<Turn> {
+        let mut state = self.lock();
+        let count = |queue| state.startable(queue).map(|shared| shared.left()).sum();
+        let at_hand = Vec::from_iter((0..state.lines.len()).map(count));
+        state.turns.plan_fetch(demand, &at_hand)
+    }
+
+    /// Under strict priority, the queues that outrank one of the entries that will start next: the first `target` waiting
+    /// ones, one for each worker. They are worth reading even into a full pool. The most urgent is the first.
     ///
     /// Batches that are not startable do not count. Nor do those that cannot be handed back, since they may wait for a long
     /// time. Returns `None` if no batch counts.
-    pub(crate) fn lowest_next_priority(&self) -> Option<u32> {
+    pub(crate) fn overtaking_queues(&self) -> Option<Vec<usize>> {
         let state = self.lock();
-        let mut lowest = None;
+        let order = state.turns.order();
+        let mut last_rank = None;
         let mut entries = 0;
-
-        // The batches are sorted by priority, the highest first.
-        for shared in &state.batches {
-            if !shared.is_startable() || !shared.can_return_to(shared.queue) {
-                continue;
-            }
-            lowest = Some(shared.priority);
-            entries += shared.left();
-            if entries >= state.target as usize {
-                break;
+        for (rank, &queue) in order.iter().enumerate() {
+            for shared in state.startable(queue).filter(|shared| shared.can_be_returned()) {
+                if entries < state.target as usize {
+                    last_rank = Some(rank);
+                    entries += shared.left();
+                }
             }
         }
-        lowest
+        Some(order[..last_rank?].to_vec())
     }
 
     /// Whether an entry of this queue has waited for `time` and still cannot start, because workers are lacking or the
@@ -355,11 +387,11 @@ impl Pool {
         let is_full = self.idle() < 0;
         let is_stalled = |shared: &Arc<SharedBatch>| {
             shared.left() > 0
-                && (is_full || !shared.is_startable())
+                && (is_full || shared.is_capped())
                 && shared.added.elapsed() >= time
-                && shared.can_return_to(queue)
+                && shared.can_be_returned()
         };
-        self.lock().batches.iter().any(is_stalled)
+        self.lock().lines[queue].iter().any(is_stalled)
     }
 
     /// Wakes a fetcher if one waits for room.
@@ -369,14 +401,8 @@ impl Pool {
         }
     }
 
-    /// Adds a batch for the workers, ahead of those with a lower priority. Returns false if the pool is closed.
-    pub(super) fn add(
-        &self,
-        queue: usize,
-        priority: u32,
-        cap: Option<&Arc<WorkerCap>>,
-        batch: &Arc<EntryBatch>,
-    ) -> bool {
+    /// Adds a batch to its queue's line. Returns false if the pool is closed.
+    pub(super) fn add(&self, queue: usize, cap: Option<&Arc<WorkerCap>>, batch: &Arc<EntryBatch>) -> bool {
         let mut state = self.lock();
         if state.is_closed {
             return false;
@@ -390,50 +416,16 @@ impl Pool {
             cap.add_entries(batch.len());
         }
 
-        // `is_overtaken` makes the workers leave the batches with a lower priority after their task, and choose again.
-        let position = state.batches.partition_point(|other| other.priority >= priority);
-        for later in state.batches.range(position..) {
-            later.is_overtaken.store(true, Ordering::Relaxed);
-        }
-
         let shared = SharedBatch {
             queue,
             batch: Arc::clone(batch),
             next: AtomicUsize::new(0),
             added: Instant::now(),
-            priority,
             cap: cap.cloned(),
-            is_overtaken: AtomicBool::new(false),
-            is_forward: AtomicBool::new(false),
         };
-        state.batches.insert(position, Arc::new(shared));
+        state.lines[queue].push_back(Arc::new(shared));
         Self::wake_worker(state);
         true
-    }
-
-    /// Moves the batches of these queues forward: ahead of the others with the same priority, but behind those that were
-    /// moved earlier. Batches that have waited for `longest_wait` move with them, so that none is passed for ever.
-    ///
-    /// Each queue keeps its own order.
-    pub(crate) fn move_forward(&self, queues: &[usize], longest_wait: Duration) {
-        let now = Instant::now();
-        let mut state = self.lock();
-        let batches = state.batches.make_contiguous();
-        for shared in batches.iter() {
-            if queues.contains(&shared.queue) || shared.added + longest_wait <= now {
-                shared.is_forward.store(true, Ordering::Relaxed);
-            }
-        }
-
-        let is_behind = |shared: &Arc<SharedBatch>| !shared.is_forward.load(Ordering::Relaxed);
-        let rank = |shared: &Arc<SharedBatch>| (Reverse(shared.priority), is_behind(shared));
-        if batches.is_sorted_by_key(rank) {
-            return;
-        }
-        batches.sort_by_key(rank);
-        for shared in batches.iter().filter(|shared| is_behind(shared)) {
-            shared.is_overtaken.store(true, Ordering::Relaxed);
-        }
     }
 
     /// Lets the workers take no more entries, and end after the task that they run. Returns the batches with entries
@@ -451,8 +443,11 @@ impl Pool {
         should_remove: impl Fn(&SharedBatch) -> bool,
     ) -> Vec<Arc<SharedBatch>> {
         let mut state = self.lock();
-        let batches = Vec::from_iter(state.batches.iter().filter(|shared| should_remove(shared)).cloned());
-        state.batches.retain(|shared| !should_remove(shared));
+        let mut batches = Vec::new();
+        for line in &mut state.lines {
+            batches.extend(line.iter().filter(|shared| should_remove(shared)).cloned());
+            line.retain(|shared| !should_remove(shared));
+        }
 
         let mut count = 0;
         for shared in &batches {
@@ -513,34 +508,51 @@ impl Pool {
         state
     }
 
-    /// Waits for a startable batch, and returns the most urgent one. `None` tells the calling worker to end, because the
-    /// pool is closed or has surplus workers.
-    ///
-    /// If the batch's queue has a cap, the worker counts against it until it drops the [`CappedWorker`].
-    pub(crate) fn next_batch(&self) -> Option<(Arc<SharedBatch>, Option<CappedWorker>)> {
+    /// Waits for the calling worker's next entry. `last` is the batch of its previous one. `None` tells the worker to end,
+    /// because the pool is closed or has surplus workers.
+    pub(crate) fn take(&self, last: Option<Arc<SharedBatch>>) -> Option<TakenEntry<'_>> {
+        // `last` is dropped here, since a batch gets heartbeats for as long as it exists.
+        if let Some(shared) = last
+            && self.has_one_queue
+            && shared.cap.is_none()
+            && self.surplus.load(Ordering::Relaxed) == 0
+            && let Some(index) = shared.take()
+        {
+            return Some(self.begin(shared, index));
+        }
+
         let mut state = self.lock();
         loop {
-            state.pop_exhausted_batches();
             if state.is_closed || state.workers > state.wanted_workers() {
                 self.retire_worker(state);
                 return None;
             }
-
-            let has_more = state.has_several_entries();
-            let Some(shared) = state.first_startable() else {
+            let Some((shared, index)) = state.take_in_turn() else {
                 state = self.sleep(state);
                 continue;
             };
 
-            // It is the most urgent batch now, so workers no longer have to leave it for another.
-            shared.is_overtaken.store(false, Ordering::Relaxed);
-            let capped = shared.cap.as_ref().map(WorkerCap::enter);
+            let taken = self.begin(shared, index);
+            self.wake_next_worker(state);
+            return Some(taken);
+        }
+    }
 
-            // Each worker wakes the next, for as long as there are entries.
-            if has_more {
-                Self::wake_worker(state);
-            }
-            return Some((shared, capped));
+    /// Counts the calling worker as busy with this entry. For a queue with a cap, the caller holds the lock.
+    fn begin(&self, shared: Arc<SharedBatch>, index: usize) -> TakenEntry<'_> {
+        if let Some(cap) = &shared.cap {
+            cap.add_worker();
+        }
+        // In this order, so that `idle` never misses the entry.
+        self.busy.fetch_add(1, Ordering::SeqCst);
+        self.waiting.fetch_sub(1, Ordering::SeqCst);
+        TakenEntry { busy: BusyWorker { pool: self, cap: shared.cap.clone() }, shared, index }
+    }
+
+    /// Unlocks the pool. Each worker wakes the next, for as long as there are entries.
+    fn wake_next_worker(&self, state: MutexGuard<'_, PoolState>) {
+        if self.waiting.load(Ordering::SeqCst) > 0 {
+            Self::wake_worker(state);
         }
     }
 
@@ -550,25 +562,7 @@ impl Pool {
         self.publish_surplus(&state);
 
         // This worker may have been woken for entries that another worker has to take now.
-        if !state.batches.is_empty() {
-            Self::wake_worker(state);
-        }
-    }
-
-    /// Takes the next entry of a batch, and returns its index. The worker counts as busy until it drops the guard.
-    ///
-    /// Returns `None` if the batch is exhausted, another has gone ahead of it, or the pool has surplus workers.
-    /// The worker then calls `next_batch`, which gives it a batch or ends it.
-    pub(crate) fn take<'a>(&'a self, shared: &'a SharedBatch) -> Option<(usize, BusyWorker<'a>)> {
-        if self.surplus.load(Ordering::Relaxed) > 0 || shared.is_overtaken.load(Ordering::Relaxed) {
-            return None;
-        }
-        let index = shared.take()?;
-
-        // In this order, so that `idle` never misses the entry.
-        self.busy.fetch_add(1, Ordering::SeqCst);
-        self.waiting.fetch_sub(1, Ordering::SeqCst);
-        Some((index, BusyWorker { pool: self, cap: shared.cap.as_deref() }))
+        self.wake_next_worker(state);
     }
 
     /// Lets the workers see without the lock whether any of them has to end.
@@ -581,17 +575,26 @@ impl Pool {
     }
 }
 
-/// Counts a worker that runs a task.
+/// An entry that a worker has taken.
+pub(crate) struct TakenEntry<'a> {
+    pub(crate) shared: Arc<SharedBatch>,
+    /// Its index in the batch.
+    pub(crate) index: usize,
+    pub(crate) busy: BusyWorker<'a>,
+}
+
+/// Counts a worker that runs a task, in the pool and against its queue's cap.
 pub(crate) struct BusyWorker<'a> {
     pool: &'a Pool,
-    cap: Option<&'a WorkerCap>,
+    cap: Option<Arc<WorkerCap>>,
 }
 
 impl Drop for BusyWorker<'_> {
     /// Counts the worker's entry as finished, and wakes a fetcher once the total that it waits for is reached.
     fn drop(&mut self) {
         let pool = self.pool;
-        if let Some(cap) = self.cap {
+        if let Some(cap) = &self.cap {
+            cap.remove_worker();
             cap.remove_entries(1);
         }
 

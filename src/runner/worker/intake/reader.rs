@@ -3,18 +3,16 @@
 //! A queue is *usable* if it may be read now. An *interruption* is a replaced connection or a lost reply, after which a recovery
 //! is due.
 
-use std::cmp::Reverse;
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::claim::Claimer;
-use super::rules::STALL;
 use crate::base::{Instant, log};
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::Error;
-use crate::runner::model::Entry;
+use crate::runner::model::{Entry, Turn};
 use crate::runner::shared::fetched::Confirmation;
 use crate::runner::store::{
     BoundedConnection, ClaimRoom, NewEntries, QueueRead, ReadRequest, may_lack_group, on_one_server, read_new,
@@ -135,8 +133,8 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Claims up to `count` entries that were handed back, and gives them to the workers. Returns how many.
-    pub(super) fn claim_returned(&mut self, index: usize, count: u32) -> usize {
+    /// Claims up to `count` entries that were handed back, and gives them to the workers.
+    pub(super) fn claim_returned(&mut self, index: usize, count: u32) {
         let ReadSource { queue, claimer, .. } = &mut self.sources[index];
         // New entries may wait behind the returned ones, so the queue no longer counts as empty.
         queue.intake.request_fetch();
@@ -149,30 +147,22 @@ impl<'a> Reader<'a> {
             // Only if no suspect runs here, so that a crash shows which one is to blame.
             takes_suspect: self.instance.suspects.is_empty(),
         };
-        match claimer.claim_pending(&mut self.connection, room) {
-            Ok(claimed) => claimed.count,
-            Err(error) => {
-                self.back_off(index, error);
-                0
-            }
+        if let Err(error) = claimer.claim_pending(&mut self.connection, room) {
+            self.back_off(index, error);
         }
     }
 
     /// Reads new entries from these queues, and gives them to the workers. [`ReadRequest`] explains `count` and `block`.
     ///
     /// Returns an outcome for each queue that the read has reached. After an error there is none; errors are handled here.
-    pub(super) fn read(
-        &mut self,
-        indices: &[usize],
-        count: u32,
-        block: Option<Duration>,
-    ) -> Vec<ReadOutcome> {
+    pub(super) fn read(&mut self, turns: &[Turn], count: u32, block: Option<Duration>) -> Vec<ReadOutcome> {
+        let indices = &Vec::from_iter(turns.iter().map(|turn| turn.queue))[..];
         let mut queues = Vec::with_capacity(indices.len());
         let mut all_fitting = 0;
-        for &index in indices {
-            let queue = self.sources[index].queue;
+        for turn in turns {
+            let queue = self.sources[turn.queue].queue;
             // A count of 0 would read all entries.
-            let most = queue.room_for(count).max(1);
+            let most = queue.room_for(count.min(turn.most)).max(1);
             let fitting = queue.intake.fetch_sizes().next();
             let first_step = if queue.intake.is_empty() { FIRST_STEP_IF_EMPTY } else { fitting };
             queues.push(QueueRead { store: &queue.store, most, first_step });
@@ -271,15 +261,8 @@ impl<'a> Reader<'a> {
             outcomes.push(ReadOutcome { index, count, is_emptied: found.is_emptied });
         }
 
-        let emptied = Vec::from_iter(
-            arrivals.iter().filter(|arrival| arrival.found.is_emptied).map(|arrival| arrival.queue.index),
-        );
         arrivals.retain(|arrival| !arrival.found.entries.is_empty());
         self.prepare_entries(&mut arrivals);
-        if self.instance.settings.is_strict {
-            // The most urgent entries enter the pool first, since an idle worker starts at once.
-            arrivals.sort_by_key(|arrival| Reverse(arrival.queue.store.options.weight));
-        }
         for ArrivedEntries { queue, found, confirmation, cancelled, .. } in arrivals {
             hold(
                 self.instance,
@@ -288,11 +271,6 @@ impl<'a> Reader<'a> {
                 Delivery { entries: found.entries, confirmation },
                 &cancelled,
             );
-        }
-        // A queue with light traffic should not wait behind what was fetched ahead from a backlog. The turns have already
-        // given each queue its share. The backlog's entries must still start before they would be handed back.
-        if self.instance.queues.len() > 1 && !emptied.is_empty() {
-            self.instance.pool.move_forward(&emptied, STALL / 4);
         }
         outcomes
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::base::Instant;
 use crate::runner::backoff::ChoreTimer;
-use crate::runner::model::Turns;
+use crate::runner::model::Turn;
 use crate::runner::settings::MAX_PLAIN_READ;
 
 /// How long a queue counts as empty while others have entries.
@@ -25,54 +25,35 @@ const SHORTEST_LOOK_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a fetched entry may wait for a worker before it is handed back, since another instance may be idle.
 pub(super) const STALL: Duration = Duration::from_millis(500);
 
-/// The queues that a fetcher may read now, by their indices.
-#[derive(Default)]
-pub(super) struct UsableQueues {
-    /// Those that probably have entries.
-    pub(super) ready: Vec<usize>,
-    /// Those that were empty at their last read, unless watchers wait for them.
-    pub(super) empty: Vec<usize>,
-}
-
 /// What a fetcher does when the pool has room.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FetchStep {
     /// It may read no queue.
     Sleep,
     /// It waits for an entry in any of these empty queues.
-    Block(Vec<usize>),
+    Block(Vec<Turn>),
     /// It reads these queues in this order, until it has enough entries.
-    Turns(Vec<usize>),
+    Turns(Vec<Turn>),
 }
 
-/// Chooses a fetcher's next step. `since_read` says how long ago a queue was last read.
+/// Chooses a fetcher's next step. `ready` are the planned queues that probably have entries, and `since_read` says how long ago a
+/// queue was last read.
 pub(super) fn next_fetch(
-    turns: &Turns,
-    usable: UsableQueues,
+    mut plan: Vec<Turn>,
+    ready: &[usize],
     since_read: impl Fn(usize) -> Duration,
 ) -> FetchStep {
-    let UsableQueues { ready, empty } = usable;
     if ready.is_empty() {
-        return if empty.is_empty() { FetchStep::Sleep } else { FetchStep::Block(empty) };
+        return if plan.is_empty() { FetchStep::Sleep } else { FetchStep::Block(plan) };
     }
-    let mut order = [&*ready, &*empty].concat();
-    turns.sort(&mut order);
 
     // A queue that was empty may have entries by now. Those that would go first are checked together, but not in every fetch.
-    let empty_at_front = order.iter().take_while(|index| !ready.contains(index)).count();
-    let is_check_due = order[..empty_at_front].iter().any(|&index| since_read(index) >= EMPTY_FOR);
+    let empty_at_front = plan.iter().take_while(|turn| !ready.contains(&turn.queue)).count();
+    let is_check_due = plan[..empty_at_front].iter().any(|turn| since_read(turn.queue) >= EMPTY_FOR);
     if !is_check_due {
-        order.drain(..empty_at_front);
+        plan.drain(..empty_at_front);
     }
-    FetchStep::Turns(order)
-}
-
-/// The indices of the queues whose weight is above `priority`, the most urgent first.
-pub(super) fn queues_above(priority: u32, weights: &[u32]) -> Vec<usize> {
-    let mut queues = Vec::from_iter((0..weights.len()).filter(|&index| weights[index] > priority));
-    queues.sort_by_key(|&index| weights[index]);
-    queues.reverse();
-    queues
+    FetchStep::Turns(plan)
 }
 
 /// Whether a fetcher without room may read an urgent queue now. Its returned entries must go before any new ones.

@@ -9,12 +9,14 @@ use super::reader::{ReadOutcome, Reader, SHORT_SLEEP};
 use super::rules::watcher_share;
 use super::throughput::Throughput;
 use crate::base::Instant;
+use crate::runner::model::Turn;
 use crate::runner::store::BoundedConnection;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
 /// The index of a watcher's only queue in its [`Reader`].
 const QUEUE: usize = 0;
+const ONLY_TURN: [Turn; 1] = [Turn { queue: QUEUE, most: u32::MAX }];
 
 /// The thread `tr-watch`: whenever the queue is empty, blocks until it can fetch one entry. If more may follow, it leaves the
 /// queue to the fetchers. Runs until the task runner stops.
@@ -51,7 +53,7 @@ impl Watcher<'_> {
     }
 
     fn wait_for_entries(&mut self) {
-        let outcomes = self.reader.read(&[QUEUE], 1, Some(self.instance.settings.block));
+        let outcomes = self.reader.read(&ONLY_TURN, 1, Some(self.instance.settings.block));
         if may_have_more(&outcomes) && !self.empty_light_queue() {
             self.queue.intake.request_fetch();
         }
@@ -72,7 +74,7 @@ impl Watcher<'_> {
             }
             // The reads grow in steps, since the entries may be large.
             let is_whole_share = self.queue.intake.fetch_sizes().next() >= share;
-            if !may_have_more(&self.reader.read(&[QUEUE], share, None)) {
+            if !may_have_more(&self.reader.read(&ONLY_TURN, share, None)) {
                 return true;
             }
             if is_whole_share {

@@ -3,7 +3,7 @@
 use servers::loads::{Arrival, DURATION, Workload, needed_workers};
 
 use super::*;
-use crate::runner::model::Turns;
+use crate::runner::model::{FetchDemand, Turns};
 
 const INSTANCES: [&str; 3] = ["a", "b", "c"];
 const TICK: Duration = Duration::from_millis(50);
@@ -244,10 +244,10 @@ impl SimulatedGroup {
 
         while self.running.len() + self.prefetched.len() < workers + self.setup.prefetch {
             let ready = (0..self.queues.len()).filter(|index| self.queues[*index].is_ready());
-            let mut order = Vec::from_iter(ready);
-            self.turns.sort(&mut order);
-            let Some(&index) = order.first() else { break };
-            self.turns.fetched(index, 1);
+            let demand =
+                FetchDemand { ready: ready.collect(), most_held: workers as u64, ..FetchDemand::default() };
+            self.turns.plan_fetch(&demand, &vec![0; self.queues.len()]);
+            let Some(index) = self.turns.start(demand.ready.into_iter()) else { break };
             let queue = &mut self.queues[index];
             queue.held += 1;
             self.prefetched.push_back((index, queue.waiting.pop_front().expect("it is ready")));

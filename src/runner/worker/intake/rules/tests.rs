@@ -12,8 +12,13 @@ const IDLE_WITH_RETURNED: ReclaimDemand = ReclaimDemand { has_returned: true, ..
 
 /// The next step for three queues under strict priority, of which the first is the most urgent.
 fn step(ready: &[usize], empty: &[usize], since_read: Duration) -> FetchStep {
-    let usable = UsableQueues { ready: ready.to_vec(), empty: empty.to_vec() };
-    next_fetch(&Turns::new(vec![3, 2, 1], true), usable, |_| since_read)
+    let mut queues = [ready, empty].concat();
+    queues.sort_unstable();
+    next_fetch(turns(&queues), ready, |_| since_read)
+}
+
+fn turns(queues: &[usize]) -> Vec<Turn> {
+    queues.iter().map(|&queue| Turn { queue, most: 1 }).collect()
 }
 
 /// A schedule that searches every second, and has looked at time 0.
@@ -26,19 +31,18 @@ fn schedule() -> LookSchedule {
 
 #[test]
 fn a_fetcher_blocks_on_empty_queues_and_sleeps_without_any() {
-    assert_eq!(step(&[], &[0, 2], MS(0)), FetchStep::Block(vec![0, 2]));
+    assert_eq!(step(&[], &[0, 2], MS(0)), FetchStep::Block(turns(&[0, 2])));
     assert_eq!(step(&[], &[], MS(0)), FetchStep::Sleep);
 }
 
 #[test]
 fn an_empty_queue_that_would_go_first_is_checked_every_two_milliseconds() {
-    assert_eq!(step(&[1], &[0, 2], MS(1)), FetchStep::Turns(vec![1, 2]));
-    assert_eq!(step(&[1], &[0, 2], MS(2)), FetchStep::Turns(vec![0, 1, 2]));
+    assert_eq!(step(&[1], &[0, 2], MS(1)), FetchStep::Turns(turns(&[1, 2])));
+    assert_eq!(step(&[1], &[0, 2], MS(2)), FetchStep::Turns(turns(&[0, 1, 2])));
 }
 
 #[test]
-fn a_full_pool_lets_only_more_urgent_queues_overtake_every_ten_milliseconds() {
-    assert_eq!(queues_above(2, &[3, 1, 5, 2]), [2, 0]);
+fn a_full_pool_lets_urgent_queues_overtake_every_ten_milliseconds() {
     assert_eq!([9, 10].map(|ms| may_overtake(MS(ms), false)), [false, true]);
     assert!(!may_overtake(MS(10), true));
 }

@@ -1,0 +1,193 @@
+//! The rule by itself, and in a seeded model of an instance.
+
+use rand::rngs::StdRng;
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
+
+use super::*;
+
+fn demand(ready: &[usize], empty: &[usize]) -> FetchDemand {
+    FetchDemand { ready: ready.to_vec(), empty: empty.to_vec(), longest_turn: 60, most_held: 10 }
+}
+
+/// How many of the next starts go to each of three queues, if those that are `ready` always have a task at hand.
+fn shares(turns: &mut Turns, ready: &[usize], starts: usize) -> [usize; 3] {
+    turns.plan_fetch(&demand(ready, &[]), &[0; 3]);
+    let mut shares = [0; 3];
+    for _ in 0..starts {
+        shares[turns.start(ready.iter().copied()).expect("a queue")] += 1;
+    }
+    shares
+}
+
+#[test]
+fn queues_share_by_weight_and_an_empty_one_saves_up_no_turns() {
+    let mut turns = Turns::new(vec![1, 6, 3], false);
+    assert_eq!(shares(&mut turns, &[0, 1, 2], 1000), [100, 600, 300]);
+    assert_eq!(shares(&mut turns, &[1, 2], 900), [0, 600, 300]);
+
+    turns.plan_fetch(&demand(&[1, 2], &[0]), &[0; 3]);
+    assert!(matches!(shares(&mut turns, &[0, 1, 2], 100), [10..=11, 59..=60, 29..=30]));
+}
+
+#[test]
+fn a_queue_owes_no_more_than_the_instance_holds_and_nothing_once_all_are_empty() {
+    for (were_all_empty, owed) in [(true, 0), (false, 10)] {
+        let mut turns = Turns::new(vec![1, 1, 1], false);
+        shares(&mut turns, &[0], 1000);
+        if were_all_empty {
+            turns.plan_fetch(&demand(&[], &[0, 1]), &[0; 3]);
+        }
+        assert_eq!(shares(&mut turns, &[0, 1], owed + 1), [1, owed, 0]);
+    }
+}
+
+#[test]
+fn in_strict_order_the_highest_weight_goes_first() {
+    let mut turns = Turns::new(vec![1, 6, 3], true);
+    assert_eq!(shares(&mut turns, &[0, 1, 2], 10), [0, 10, 0]);
+    assert_eq!(shares(&mut turns, &[0, 2], 10), [0, 0, 10]);
+    assert_eq!(turns.order(), [1, 2, 0]);
+}
+
+#[test]
+fn a_fetch_begins_with_the_queue_that_lacks_its_next_task_and_gives_each_its_weights_part() {
+    let mut turns = Turns::new(vec![1, 6, 3], false);
+    let mut plan = |ready: &[usize], empty: &[usize]| {
+        let plan = turns.plan_fetch(&demand(ready, empty), &[0, 12, 3]);
+        Vec::from_iter(plan.iter().map(|turn| (turn.queue, turn.most)))
+    };
+    assert_eq!(plan(&[0, 1, 2], &[]), [(0, 10), (2, 30), (1, 60)]);
+    assert_eq!(plan(&[0, 2], &[1]), [(0, 20), (2, 60), (1, 60)], "an empty queue holds back no other");
+}
+
+struct ModelQueue {
+    weight: u32,
+    run_time: u64,
+    on_server: usize,
+    is_known_empty: bool,
+    starts: u32,
+    /// Its starts and those of the first queue when its present backlog was first fetched from.
+    backlog_began: Option<(u32, u32)>,
+}
+
+/// One instance with one fetcher, in ticks. The first queue always has a backlog, and the others get bursts.
+struct Model {
+    turns: Turns,
+    queues: Vec<ModelQueue>,
+    at_hand: Vec<usize>,
+    /// When each worker is free.
+    workers: Vec<u64>,
+    prefetch: usize,
+    round_trip: u64,
+    /// When the fetch in flight arrives, and how many tasks it brings from which queues.
+    in_flight: Option<(u64, Vec<(usize, usize)>)>,
+}
+
+impl Model {
+    fn new(rng: &mut StdRng) -> Self {
+        let mut pick = |values: &[u64]| *values.choose(rng).expect("a value");
+        let mut queues = Vec::from_iter((0..pick(&[2, 3, 10, 100])).map(|_| ModelQueue {
+            weight: pick(&[1, 1, 3, 6, 100, 1000]) as u32,
+            run_time: pick(&[1, 1, 5, 200]),
+            on_server: 0,
+            is_known_empty: true,
+            starts: 0,
+            backlog_began: None,
+        }));
+        queues[0].on_server = usize::MAX;
+        queues[0].is_known_empty = false;
+
+        Self {
+            turns: Turns::new(queues.iter().map(|queue| queue.weight).collect(), false),
+            at_hand: vec![0; queues.len()],
+            queues,
+            workers: vec![0; pick(&[1, 10, 30]) as usize],
+            prefetch: pick(&[0, 20, 100]) as usize,
+            round_trip: pick(&[0, 1, 20]),
+            in_flight: None,
+        }
+    }
+
+    fn most_held(&self) -> usize {
+        self.workers.len() + self.prefetch
+    }
+
+    fn fetch(&mut self, now: u64) {
+        let busy = self.workers.iter().filter(|free_at| **free_at > now).count();
+        let mut room = self.most_held() - busy - self.at_hand.iter().sum::<usize>();
+        if self.in_flight.is_none() && room > 0 {
+            let (empty, ready) = (0..self.queues.len()).partition(|&index| self.queues[index].is_known_empty);
+            let demand =
+                FetchDemand { ready, empty, longest_turn: room as u32, most_held: self.most_held() as u64 };
+
+            let mut found = Vec::new();
+            for turn in self.turns.plan_fetch(&demand, &self.at_hand) {
+                let asked = room.min(turn.most as usize);
+                if asked > 0 {
+                    let queue = &mut self.queues[turn.queue];
+                    let count = asked.min(queue.on_server);
+                    queue.on_server -= count;
+                    queue.is_known_empty = count < asked;
+                    found.push((turn.queue, count));
+                    room -= count;
+                }
+            }
+            self.in_flight = Some((now + self.round_trip, found));
+        }
+
+        if let Some((_, found)) = self.in_flight.take_if(|(arrives_at, _)| *arrives_at <= now) {
+            for (index, count) in found {
+                self.at_hand[index] += count;
+                let starts = (self.queues[index].starts, self.queues[0].starts);
+                let queue = &mut self.queues[index];
+                queue.backlog_began = (!queue.is_known_empty).then(|| queue.backlog_began.unwrap_or(starts));
+            }
+        }
+    }
+
+    fn start_tasks(&mut self, now: u64) {
+        for free_at in self.workers.iter_mut().filter(|free_at| **free_at <= now) {
+            let startable = (0..self.queues.len()).filter(|&index| self.at_hand[index] > 0);
+            let Some(index) = self.turns.start(startable) else { return };
+            self.at_hand[index] -= 1;
+            self.queues[index].starts += 1;
+            *free_at = now + self.queues[index].run_time;
+        }
+    }
+
+    /// The largest distance of a backlog from its ideal share beside the first queue. The unit is one task of each of the
+    /// two, and all that the instance holds of the one with the higher weight.
+    fn unfairness(&self) -> f64 {
+        let first = &self.queues[0];
+        let distance = |queue: &ModelQueue| {
+            let (own_before, first_before) = queue.backlog_began?;
+            let (weight, first_weight) = (f64::from(queue.weight), f64::from(first.weight));
+            let own = f64::from(queue.starts - own_before) / weight;
+            let ideal = f64::from(first.starts - first_before) / first_weight;
+            let unit = 1.0 / weight + 1.0 / first_weight + self.most_held() as f64 / weight.max(first_weight);
+            Some((own - ideal).abs() / unit)
+        };
+        self.queues.iter().filter_map(distance).fold(0.0, f64::max)
+    }
+}
+
+#[test]
+fn backlogs_and_bursts_stay_close_to_their_ideal_shares() {
+    let mut bursts_started = 0;
+    for seed in 0..100 {
+        let rng = &mut StdRng::seed_from_u64(seed);
+        let mut model = Model::new(rng);
+        for now in 0..1500 {
+            if rng.random_ratio(1, 50) {
+                let queue = rng.random_range(1..model.queues.len());
+                model.queues[queue].on_server += rng.random_range(1..300);
+            }
+            model.fetch(now);
+            model.start_tasks(now);
+            assert!(model.unfairness() <= 3.0, "seed {seed}, tick {now}: {}", model.unfairness());
+        }
+        bursts_started += model.queues[1..].iter().map(|queue| queue.starts).sum::<u32>();
+    }
+    assert!(bursts_started > 10_000, "{bursts_started}");
+}
