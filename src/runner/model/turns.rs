@@ -51,27 +51,25 @@ impl Turns {
     /// Orders the queues by when their next unfetched task is due. `at_hand` has each queue's number of fetched tasks that
     /// a free worker could start.
     ///
-    /// A worker starts whatever is at hand. So a queue gives only what its weight allows beside the ready queues behind it.
+    /// A worker starts whatever is at hand. So a queue gives only what its weight allows beside the highest of the ready ones.
     pub(crate) fn plan_fetch(&mut self, demand: &FetchDemand, at_hand: &[usize]) -> Vec<Turn> {
         let with_tasks_at_hand = (0..at_hand.len()).filter(|&queue| at_hand[queue] > 0);
-        self.level(with_tasks_at_hand.chain(demand.ready.iter().copied()), demand.most_held);
+        self.level(&Vec::from_iter(with_tasks_at_hand.chain(demand.ready.iter().copied())), demand.most_held);
 
         let ready = demand.ready.iter().map(|&queue| (queue, true));
         let mut order = Vec::from_iter(ready.chain(demand.empty.iter().map(|&queue| (queue, false))));
-        order.sort_unstable_by_key(|&(queue, _)| self.rank(queue, at_hand[queue]));
+        // An empty queue is at best level with a ready one. If it lost that tie, nobody would notice its next task.
+        order.sort_unstable_by_key(|&(queue, is_ready)| {
+            let (position, weight, _) = self.rank(queue, at_hand[queue]);
+            (position, is_ready && !self.is_strict, weight, queue)
+        });
 
-        let mut turns = Vec::with_capacity(order.len());
-        let mut highest_behind = 0;
-        for (queue, is_ready) in order.into_iter().rev() {
-            let weight = u64::from(self.weights[queue]);
-            let most = (u64::from(demand.longest_turn) * weight).div_ceil(weight.max(highest_behind));
-            turns.push(Turn { queue, most: most as u32 });
-            if is_ready {
-                highest_behind = highest_behind.max(weight);
-            }
-        }
-        turns.reverse();
-        turns
+        let highest = self.highest_weight(&demand.ready);
+        let turn = |(queue, _)| Turn {
+            queue,
+            most: self.part_of(demand.longest_turn.into(), queue, highest) as u32,
+        };
+        order.into_iter().map(turn).collect()
     }
 
     /// All queues, the one whose task is due first at the front.
@@ -83,14 +81,27 @@ impl Turns {
 
     /// Counts all positions from that of the last among the queues that have tasks. So a queue without any saves up no turns.
     ///
-    /// No queue stays ahead by more than `most_held` tasks. Otherwise, after starting 1,000 short tasks during one fetch, it
-    /// would wait for 1,000 long ones of another.
-    fn level(&mut self, with_tasks: impl Iterator<Item = usize>, most_held: u64) {
-        let last = with_tasks.map(|queue| self.positions[queue]).min().unwrap_or(u128::MAX);
+    /// No queue stays ahead by more than its part of `most_held` tasks. Otherwise, after starting 1,000 short tasks during one
+    /// fetch, it would wait for 1,000 long ones of another.
+    fn level(&mut self, with_tasks: &[usize], most_held: u64) {
+        let last = with_tasks.iter().map(|&queue| self.positions[queue]).min().unwrap_or(u128::MAX);
+        let highest = self.highest_weight(with_tasks);
         for queue in 0..self.positions.len() {
-            let lead = self.positions[queue].saturating_sub(last);
-            self.positions[queue] = lead.min(self.stride(queue) * u128::from(most_held));
+            let longest_lead = self.stride(queue) * self.part_of(most_held, queue, highest);
+            self.positions[queue] = self.positions[queue].saturating_sub(last).min(longest_lead);
         }
+    }
+
+    fn highest_weight(&self, queues: &[usize]) -> u32 {
+        queues.iter().map(|&queue| self.weights[queue]).max().unwrap_or(0)
+    }
+
+    /// How many tasks a queue starts while one with the `highest` weight starts `count`. It is rounded up, and at most `count`.
+    fn part_of(&self, count: u64, queue: usize, highest: u32) -> u128 {
+        let weight = self.weights[queue];
+        // Under strict priority, a queue gets only what the higher ones leave, and then all of that.
+        let highest = if self.is_strict { weight } else { weight.max(highest) };
+        (u128::from(count) * u128::from(weight)).div_ceil(highest.into())
     }
 
     /// A queue's place in the order after this many more starts. The lowest goes first.

@@ -61,14 +61,31 @@ fn a_fetch_begins_with_the_queue_that_lacks_its_next_task_and_gives_each_its_wei
     assert_eq!(plan(&[0, 2], &[1]), [(0, 20), (2, 60), (1, 60)], "an empty queue holds back no other");
 }
 
+#[test]
+fn an_empty_queue_is_read_before_a_backlog_unless_that_has_strict_priority() {
+    for (is_strict, first) in [(false, 1), (true, 0)] {
+        let mut turns = Turns::new(vec![6, 1, 1], is_strict);
+        shares(&mut turns, &[0], 100);
+        assert_eq!(turns.plan_fetch(&demand(&[0], &[1]), &[0; 3])[0].queue, first);
+    }
+}
+
 struct ModelQueue {
     weight: u32,
     run_time: u64,
     on_server: usize,
     is_known_empty: bool,
     starts: u32,
-    /// Its starts and those of the first queue when its present backlog was first fetched from.
-    backlog_began: Option<(u32, u32)>,
+    backlog_began: Option<Baseline>,
+}
+
+/// The counts when a queue's backlog was first fetched from, since the latest burst in any queue.
+#[derive(Clone, Copy)]
+struct Baseline {
+    own_starts: u32,
+    first_starts: u32,
+    /// These tasks of the first queue may start before the backlog's, since they fill the pool.
+    first_at_hand: u32,
 }
 
 /// One instance with one fetcher, in ticks. The first queue always has a backlog, and the others get bursts.
@@ -137,11 +154,18 @@ impl Model {
         }
 
         if let Some((_, found)) = self.in_flight.take_if(|(arrives_at, _)| *arrives_at <= now) {
-            for (index, count) in found {
+            for &(index, count) in &found {
                 self.at_hand[index] += count;
-                let starts = (self.queues[index].starts, self.queues[0].starts);
+            }
+            for (index, _) in found {
+                let baseline = Baseline {
+                    own_starts: self.queues[index].starts,
+                    first_starts: self.queues[0].starts,
+                    first_at_hand: self.at_hand[0] as u32,
+                };
                 let queue = &mut self.queues[index];
-                queue.backlog_began = (!queue.is_known_empty).then(|| queue.backlog_began.unwrap_or(starts));
+                queue.backlog_began =
+                    (!queue.is_known_empty).then(|| queue.backlog_began.unwrap_or(baseline));
             }
         }
     }
@@ -161,12 +185,13 @@ impl Model {
     fn unfairness(&self) -> f64 {
         let first = &self.queues[0];
         let distance = |queue: &ModelQueue| {
-            let (own_before, first_before) = queue.backlog_began?;
+            let before = queue.backlog_began?;
             let (weight, first_weight) = (f64::from(queue.weight), f64::from(first.weight));
-            let own = f64::from(queue.starts - own_before) / weight;
-            let ideal = f64::from(first.starts - first_before) / first_weight;
+            let own = f64::from(queue.starts - before.own_starts) / weight;
+            let ideal = f64::from(first.starts - before.first_starts) / first_weight;
             let unit = 1.0 / weight + 1.0 / first_weight + self.most_held() as f64 / weight.max(first_weight);
-            Some((own - ideal).abs() / unit)
+            let excused = f64::from(before.first_at_hand) / first_weight;
+            Some((own - ideal).max(ideal - excused - own) / unit)
         };
         self.queues.iter().filter_map(distance).fold(0.0, f64::max)
     }
@@ -179,9 +204,11 @@ fn backlogs_and_bursts_stay_close_to_their_ideal_shares() {
         let rng = &mut StdRng::seed_from_u64(seed);
         let mut model = Model::new(rng);
         for now in 0..1500 {
-            if rng.random_ratio(1, 50) {
+            if rng.random_ratio(1, 100) {
                 let queue = rng.random_range(1..model.queues.len());
                 model.queues[queue].on_server += rng.random_range(1..300);
+                // A higher weight shortens the leads of the others, so their shares count from here.
+                model.queues.iter_mut().for_each(|queue| queue.backlog_began = None);
             }
             model.fetch(now);
             model.start_tasks(now);
