@@ -31,6 +31,51 @@ fn the_end_of_an_old_primarys_task_leaves_the_new_primarys_task_with_its_id_alon
 }
 
 #[test]
+fn the_end_of_a_deleted_task_leaves_the_new_primarys_task_with_its_id_alone() -> TaskResult {
+    let (failover, (run, starts, gate)) = (Failover::new(), recorder());
+    let (report, reports) = unbounded();
+    let instance = failover.instance().queue(Queue::default().reclaim_delay(Duration::from_secs(3)));
+    let instance = instance.on_error(move |error| _ = report.send(error.to_string()));
+    let runner = instance.task(job(), run).start()?;
+    wait_for_count(failover.old(), &["EXISTS", STREAM], 1);
+    failover.promote();
+    add(failover.old(), "5-0", 0);
+    expect(&starts, [0]);
+    failover.old().command(&["XDEL", STREAM, "5-0"]);
+    eventually(CAP, || reports.try_iter().find(|report| report.contains("5-0")).ok_or("no heartbeat"));
+
+    failover.client.inspector().pause("queue")?;
+    add(failover.new_primary(), "5-0", 1);
+    failover.new_primary().command(&["SET", "shop:queue:paused:shop", "1"]);
+    failover.switch();
+    drop(gate);
+    runner.stop(CAP)?;
+    assert_eq!(failover.new_primary().command(&["XLEN", STREAM]).int(), 1);
+    Ok(())
+}
+
+/// The new connection may lead to a new primary, which can deliver the ids that the instance still holds.
+#[test]
+fn a_fetcher_whose_idle_connection_was_closed_recovers_before_it_reads() -> TaskResult {
+    let (server, (run, starts, gate)) = (Server::start(), recorder());
+    let runner =
+        TaskRunner::builder(server.url(), "shop").call_limit(CAP).workers(1).task(job(), run).start()?;
+    job().dispatch(runner.client(), &0)?;
+    expect(&starts, [0]);
+    let clients = server.command(&["CLIENT", "LIST"]);
+    let fetcher =
+        clients.text().lines().find(|client| client.contains("cmd=xreadgroup")).ok_or("no fetcher")?;
+    let id = fetcher.strip_prefix("id=").and_then(|rest| rest.split(' ').next()).ok_or("no id")?;
+    server.command(&["CLIENT", "KILL", "ID", id]);
+
+    let commands = server.monitor(CAP);
+    drop(gate);
+    let mut before_read = commands.take_while(|line| !line.contains("XREADGROUP"));
+    assert!(before_read.any(|line| line.contains(r#"] "XPENDING""#) && !line.contains(" lua]")));
+    Ok(())
+}
+
+#[test]
 fn a_task_with_the_same_id_that_runs_on_the_same_consumer_gets_its_own_result() -> TaskResult {
     let (failover, task) = (Failover::new(), job().returning::<u32>(HOUR));
     let ((start, starts), gates) = (unbounded(), [unbounded::<()>(), unbounded()]);
