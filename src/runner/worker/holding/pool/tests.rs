@@ -86,6 +86,13 @@ fn a_worker_that_ends_wakes_another_for_the_entry_that_it_was_woken_for() {
     assert_eq!((woken.recv_timeout(CAP), other.recv_timeout(CAP)), (Ok(None), Ok(Some(0))));
 }
 
+#[test]
+fn a_closed_pool_refuses_a_batch_so_that_it_is_handed_back() {
+    let pool = pool(false);
+    pool.close();
+    assert!(!pool.add(0, None, &EntryBatch::new(&"c".into(), Vec::new(), CAP)));
+}
+
 /// A pool whose workers are all busy. They are the calling thread.
 fn busy_pool(workers: u32) -> Pool {
     let pool = Pool::new(vec![1], false);
