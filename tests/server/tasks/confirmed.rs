@@ -24,7 +24,7 @@ fn client(url: &str) -> Client {
 
 /// Waits until a connection is blocked in `WAIT`.
 #[track_caller]
-fn wait_until_blocked(server: &Server) {
+pub(super) fn wait_until_blocked(server: &Server) {
     eventually(CAP, || {
         let clients = server.command(&["CLIENT", "LIST"]);
         let is_blocked = |line: &str| line.contains("flags=b") && line.contains("cmd=wait");

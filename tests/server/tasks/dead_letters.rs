@@ -342,17 +342,14 @@ fn of_many_tasks_that_are_given_up_at_once_each_becomes_a_dead_letter_at_once() 
 #[test]
 #[ignore = "slow"]
 fn by_default_only_their_age_limits_the_dead_letters() {
-    const LETTERS: u64 = 100_100;
     let fixture = QueueFixture::new("many");
-    let fill = "for _ = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'payload', '{}', 'error', 'bad') end";
-    fixture.server.command(&["EVAL", fill, "1", DEAD, &LETTERS.to_string()]);
+    fixture.server.command(&["XADD", DEAD, "1-1", "payload", "{}", "error", "bad"]);
+    let mut commands = fixture.server.monitor(CAP);
+    let _runner = fixture.builder().task("note", noting::<()>().0).start().expect("it starts");
 
-    let (note, noted) = noting::<()>();
-    let runner = fixture.builder().task("note", note).start().expect("it starts");
-    // The leader moves the second task after its first round of chores.
-    for _ in 0..2 {
-        runner.client().dispatch_after("note", &(), Duration::ZERO).expect("it is dispatched");
-        noted.recv_timeout(CAP).expect("it runs");
-    }
-    assert_eq!(runner.stats().expect("a reply").dead_letters, LETTERS);
+    // The leader passes the age in ms, and then the number.
+    let thirty_days = r#" "2592000000" "#;
+    let prune = commands.find(|line| line.contains(DEAD) && line.contains(thirty_days)).expect("it prunes");
+    assert!(prune.contains(&format!(r#"{thirty_days}"{}""#, u64::MAX)), "{prune}");
+    wait_until(|| fixture.dead_letters().is_empty());
 }

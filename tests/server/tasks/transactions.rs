@@ -115,6 +115,25 @@ fn start_relay(client: &Client, table: &Table) -> (Elector, Receiver<()>) {
 }
 
 #[test]
+fn a_relay_deletes_a_row_only_once_the_replica_has_its_task() -> TaskResult {
+    let servers = harness::Replicas::start(1);
+    let client = client_at(&servers.master.url());
+    let table = Table::new(Mutex::new(vec![(1, Task::<u32>::new("job").prepare(&client).to_text(&1)?)]));
+    let rows = || table.lock().expect("no panic with it").len();
+    Task::<u32>::new("job").dispatch(&client, &0)?;
+
+    servers.cut(0);
+    let _relay = start_relay(&client, &table);
+    super::confirmed::wait_until_blocked(&servers.master);
+    assert_eq!(rows(), 1);
+
+    servers.heal(0);
+    wait_until(|| rows() == 0);
+    assert_eq!(servers.replica(0).command(&["XLEN", "g:queue"]).int(), 2);
+    Ok(())
+}
+
+#[test]
 fn a_relay_keeps_the_rows_that_it_cannot_send_and_sends_the_others() -> TaskResult {
     let server = Server::start();
     let (client, task) = (client_at(&server.url()), Task::<usize>::new("job"));
