@@ -1,5 +1,6 @@
 //! Turning a payload into the message that is stored, with its lock, id and headers.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -45,7 +46,7 @@ pub(super) struct Preparer<'a> {
     headers: Option<Arc<str>>,
     options: MessageOptions,
     /// The JSON of a message without a lock, up to its payload.
-    before_payload: String,
+    before_payload: Cow<'a, str>,
 }
 
 impl<'a> Preparer<'a> {
@@ -55,12 +56,12 @@ impl<'a> Preparer<'a> {
         headers: Option<Arc<str>>,
         options: MessageOptions,
     ) -> Self {
-        let mut preparer = Self { client, task, headers, options, before_payload: String::new() };
-
-        // The payload is a message's last field.
-        let mut template = preparer.message(None, RawValue::NULL);
-        template.truncate(template.len() - "null}".len());
-        preparer.before_payload = template;
+        let mut preparer = Self { client, task, headers, options, before_payload: Cow::default() };
+        preparer.before_payload = if preparer.options.is_empty() {
+            task.before_payload().into()
+        } else {
+            preparer.message(None, RawValue::NULL).json_before_payload().into()
+        };
         preparer
     }
 
@@ -106,7 +107,7 @@ impl<'a> Preparer<'a> {
         };
 
         let lock = UniqueLock::new(self.client.backend().stream(), name, lock_name, &nonce);
-        let message = check_size(name, self.message(Some((&lock.name, &lock.value)), payload))?;
+        let message = check_size(name, self.message(Some((&lock.name, &lock.value)), payload).to_json())?;
         Ok(PreparedTask { lock: Some((lock, lasts)), ..self.with_message(message) })
     }
 
@@ -122,14 +123,13 @@ impl<'a> Preparer<'a> {
         }
     }
 
-    /// A message as JSON. `lock` has the name and the value of a unique lock.
-    fn message(&self, lock: Option<(&str, &str)>, payload: &RawValue) -> String {
-        let message = TaskMessage {
+    /// A message with the options of this dispatch. `lock` has the name and the value of a unique lock.
+    fn message<'m>(&'m self, lock: Option<(&'m str, &'m str)>, payload: &'m RawValue) -> TaskMessage<'m> {
+        TaskMessage {
             idempotency_key: self.options.key.as_ref().map(|key| key.text.clone()),
             expires_at: self.options.expires_at,
             ..self.task.message(lock, payload)
-        };
-        message.to_json()
+        }
     }
 
     /// What identifies a repeat of this dispatch, if it has an idempotency key.

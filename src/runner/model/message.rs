@@ -141,6 +141,13 @@ impl<'a> TaskMessage<'a> {
     pub(crate) fn to_json(&self) -> String {
         serde_json::to_string(self).expect("all keys are text, and the payload is JSON")
     }
+
+    /// The JSON up to the payload, which is the last field.
+    pub(crate) fn json_before_payload(&self) -> String {
+        let mut json = self.to_json();
+        json.truncate(json.len() - self.payload.get().len() - "}".len());
+        json
+    }
 }
 
 /// The lock of a unique task.

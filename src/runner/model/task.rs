@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::error::Error as StdError;
 use std::fmt;
 use std::marker::PhantomData;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::de::DeserializeOwned;
@@ -108,6 +108,8 @@ pub struct AnyTask {
     unique: Option<Unique>,
     limits: Limits,
     warnings: Vec<String>,
+    /// Caches [`before_payload`](Self::before_payload). A setter that changes the message has to clear it.
+    before_payload: OnceLock<Arc<str>>,
 }
 
 type BackoffFunction = dyn Fn(u32) -> Duration + Send + Sync;
@@ -273,6 +275,7 @@ impl<P> Task<P> {
     #[must_use]
     pub fn reservation_timeout(mut self, timeout: Duration) -> Self {
         self.inner.reservation_timeout = timeout;
+        self.inner.before_payload.take();
         self
     }
 }
@@ -303,6 +306,7 @@ impl<P> Task<P> {
                 .push("unique() replaces unique_by(), whose function is never called; remove one".to_owned());
         }
         self.inner.unique = Some(Unique { lasts, key: None });
+        self.inner.before_payload.take();
         self
     }
 
@@ -334,6 +338,7 @@ impl<P> Task<P> {
             self.inner.warnings.push(set_twice("unique_by"));
         }
         self.inner.unique = Some(Unique { lasts, key: Some(key_function(key)) });
+        self.inner.before_payload.take();
         self
     }
 
@@ -445,6 +450,11 @@ impl AnyTask {
         Ok(Some((format!("{}:{key}", self.name), unique.lasts)))
     }
 
+    /// The JSON of a message without a lock, an idempotency key or an expiry, up to its payload.
+    pub(crate) fn before_payload(&self) -> &str {
+        self.before_payload.get_or_init(|| self.message(None, RawValue::NULL).json_before_payload().into())
+    }
+
     /// The message of a task with this payload, and with the name and value of its unique lock if it has one.
     pub(crate) fn message<'a>(
         &'a self,
@@ -510,6 +520,7 @@ impl From<String> for AnyTask {
             unique: None,
             limits: Limits::default(),
             warnings: Vec::new(),
+            before_payload: OnceLock::new(),
         }
     }
 }
@@ -688,6 +699,20 @@ pub(crate) fn check_name_length(what: &str, name: &str) -> Result<(), Error> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_task_that_was_dispatched_before_has_the_message_of_its_new_options() {
+        const HOUR: Duration = Duration::from_secs(3600);
+        let used = Task::<u32>::new("mail");
+        let before = used.inner.before_payload().to_owned();
+        for task in [
+            used.clone().reservation_timeout(HOUR),
+            used.clone().unique(HOUR),
+            used.unique_by(HOUR, u32::to_string),
+        ] {
+            assert_ne!(task.inner.before_payload(), before);
+        }
+    }
 
     fn raw(json: &str) -> Box<RawValue> {
         RawValue::from_string(json.to_owned()).expect("JSON")
