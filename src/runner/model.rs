@@ -81,6 +81,6 @@ pub(crate) use task::ignored::list_setters;
 pub(crate) use task::stored::StoredTask;
 pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, check_name_length, default_backoff};
 pub(crate) use time::{dispatched_at, due_time};
-pub(crate) use turns::{FetchDemand, Turn, Turns};
+pub(crate) use turns::{FetchDemand, Startable, Turn, Turns};
 pub(crate) use wait::{QueueLoad, WorkerShare, predict_together};
 pub(crate) use workflow::{Effects, FollowUp, FollowUpMark, SavedRun, Tag, batch_id, queue_of_batch};

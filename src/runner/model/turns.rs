@@ -14,6 +14,14 @@ pub(crate) struct Turns {
     positions: Vec<u128>,
 }
 
+/// A queue with a fetched task that a free worker could start.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Startable {
+    pub(crate) queue: usize,
+    /// The task would soon be handed back. It goes before its turn, unless the priority is strict.
+    pub(crate) is_overdue: bool,
+}
+
 /// What a fetcher knows when it plans a fetch. Queues are named by their indices.
 #[derive(Debug, Default)]
 pub(crate) struct FetchDemand {
@@ -42,8 +50,9 @@ impl Turns {
     }
 
     /// Chooses which of these queues starts a task, and charges it for that.
-    pub(crate) fn start(&mut self, startable: impl Iterator<Item = usize>) -> Option<usize> {
-        let queue = startable.min_by_key(|&queue| self.rank(queue, 0))?;
+    pub(crate) fn start(&mut self, startable: impl Iterator<Item = Startable>) -> Option<usize> {
+        let rank = |it: &Startable| (Reverse(it.is_overdue && !self.is_strict), self.rank(it.queue, 0));
+        let queue = startable.min_by_key(rank)?.queue;
         self.positions[queue] += self.stride(queue);
         Some(queue)
     }

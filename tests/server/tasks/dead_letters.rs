@@ -351,5 +351,5 @@ fn by_default_only_their_age_limits_the_dead_letters() {
     let thirty_days = r#" "2592000000" "#;
     let prune = commands.find(|line| line.contains(DEAD) && line.contains(thirty_days)).expect("it prunes");
     assert!(prune.contains(&format!(r#"{thirty_days}"{}""#, u64::MAX)), "{prune}");
-    wait_until(|| fixture.dead_letters().is_empty());
+    harness::wait_until(|| fixture.dead_letters().is_empty());
 }

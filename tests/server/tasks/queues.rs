@@ -125,6 +125,31 @@ fn a_burst_of_slow_tasks_gets_the_workers_only_by_its_weight() {
     }
 }
 
+/// A round of turns takes eleven round trips, and ten of them bring few tasks.
+#[test]
+#[ignore = "slow"]
+fn on_a_distant_cluster_a_backlog_is_fetched_far_enough_ahead_for_the_turns_of_light_ones() {
+    let [node] = nodes();
+    let proxy = Proxy::to(&node);
+    proxy.delay(Duration::from_millis(5));
+    let url = format!("redis-cluster://{}?ephemeral=true", proxy.address());
+    let mut builder = TaskRunner::builder(url, "shop").call_limit(CAP).queue(Queue::default().weight(100));
+    fill(&node.cluster_url(), "queue", 10_000);
+    for light in (0..10).map(|index| index.to_string()) {
+        fill(&node.cluster_url(), &light, 1000);
+        builder = builder.add_queue(light.as_str());
+    }
+    let work = |context: &Context, _: String| context.sleep(Duration::from_millis(2));
+    let runner = builder.workers(10).task("note", work).start().expect("it starts");
+
+    // Before that, the light queues may not have been seen yet.
+    eventually(CAP, || (runner.activity().done > 1000).then_some(()).ok_or(runner.activity()));
+    eventually(CAP, || {
+        let held = node.command(&["XPENDING", "shop:queue", "shop"]).list()[0].int();
+        (held > 120).then_some(()).ok_or(held)
+    });
+}
+
 #[test]
 fn a_queue_that_each_fetch_empties_gets_no_more_than_its_share() {
     let (server, proxy) = distant_server();

@@ -124,7 +124,7 @@ fn a_relay_deletes_a_row_only_once_the_replica_has_its_task() -> TaskResult {
 
     servers.cut(0);
     let _relay = start_relay(&client, &table);
-    super::confirmed::wait_until_blocked(&servers.master);
+    confirmed::wait_until_blocked(&servers.master);
     assert_eq!(rows(), 1);
 
     servers.heal(0);

@@ -10,12 +10,16 @@ fn demand(ready: &[usize], empty: &[usize]) -> FetchDemand {
     FetchDemand { ready: ready.to_vec(), empty: empty.to_vec(), longest_turn: 60, most_held: 10 }
 }
 
+fn in_time(queue: usize) -> Startable {
+    Startable { queue, is_overdue: false }
+}
+
 /// How many of the next starts go to each of three queues, if those that are `ready` always have a task at hand.
 fn shares(turns: &mut Turns, ready: &[usize], starts: usize) -> [usize; 3] {
     turns.plan_fetch(&demand(ready, &[]), &[0; 3]);
     let mut shares = [0; 3];
     for _ in 0..starts {
-        shares[turns.start(ready.iter().copied()).expect("a queue")] += 1;
+        shares[turns.start(ready.iter().copied().map(in_time)).expect("a queue")] += 1;
     }
     shares
 }
@@ -67,6 +71,14 @@ fn an_empty_queue_is_read_before_a_backlog_unless_that_has_strict_priority() {
         let mut turns = Turns::new(vec![6, 1, 1], is_strict);
         shares(&mut turns, &[0], 100);
         assert_eq!(turns.plan_fetch(&demand(&[0], &[1]), &[0; 3])[0].queue, first);
+    }
+}
+
+#[test]
+fn an_overdue_task_goes_first_unless_the_priority_is_strict() {
+    for (is_strict, first) in [(false, 1), (true, 0)] {
+        let startable = [in_time(0), Startable { queue: 1, is_overdue: true }];
+        assert_eq!(Turns::new(vec![6, 1], is_strict).start(startable.into_iter()), Some(first));
     }
 }
 
@@ -173,7 +185,7 @@ impl Model {
     fn start_tasks(&mut self, now: u64) {
         for free_at in self.workers.iter_mut().filter(|free_at| **free_at <= now) {
             let startable = (0..self.queues.len()).filter(|&index| self.at_hand[index] > 0);
-            let Some(index) = self.turns.start(startable) else { return };
+            let Some(index) = self.turns.start(startable.map(in_time)) else { return };
             self.at_hand[index] -= 1;
             self.queues[index].starts += 1;
             *free_at = now + self.queues[index].run_time;

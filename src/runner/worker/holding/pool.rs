@@ -20,10 +20,15 @@ use std::time::Duration;
 use super::cap::WorkerCap;
 use crate::base::{Instant, locked};
 use crate::runner::error::Error;
-use crate::runner::model::{FetchDemand, Turn, Turns};
+use crate::runner::model::{FetchDemand, Startable, Turn, Turns};
 use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::shared::wakeups::Wakeup;
 use crate::runner::threads::{GracePeriod, StopSignal, Threads};
+
+/// How long a fetched entry may wait for a worker before it is handed back, since another instance may be idle.
+pub(crate) const STALL: Duration = Duration::from_millis(500);
+/// After this time, it starts before its turn. With many distant backlogs, a round of turns can outlast [`STALL`].
+const OVERDUE: Duration = Duration::from_millis(125);
 
 /// The worker threads, and the entries that wait for one.
 ///
@@ -132,22 +137,20 @@ impl PoolState {
         self.target.saturating_add(self.substitutes)
     }
 
-    /// Takes an entry from the queue whose turn it is. Returns its batch and its index there.
-    fn take_in_turn(&mut self) -> Option<(Arc<SharedBatch>, usize)> {
-        loop {
-            for line in &mut self.lines {
-                while line.pop_front_if(|shared| shared.left() == 0).is_some() {}
-            }
-            let is_startable =
-                |&queue: &usize| self.lines[queue].front().is_some_and(|shared| !shared.is_capped());
-            let queue = self.turns.start((0..self.lines.len()).filter(is_startable))?;
-
-            // A worker without the lock may have taken the last entry meanwhile.
-            let shared = &self.lines[queue][0];
-            if let Some(index) = shared.take() {
-                return Some((Arc::clone(shared), index));
-            }
+    /// Workers can take entries without the lock, so a batch stays listed after its last entry is taken.
+    fn pop_exhausted_batches(&mut self) {
+        for line in &mut self.lines {
+            while line.pop_front_if(|shared| shared.left() == 0).is_some() {}
         }
+    }
+
+    /// The first batch of the queue whose turn it is.
+    fn next_in_turn(&mut self, now: Instant) -> Option<Arc<SharedBatch>> {
+        let fronts = self.lines.iter().filter_map(VecDeque::front).filter(|shared| !shared.is_capped());
+        let startable =
+            fronts.map(|shared| Startable { queue: shared.queue, is_overdue: shared.added + OVERDUE <= now });
+        let queue = self.turns.start(startable)?;
+        self.lines[queue].front().cloned()
     }
 
     /// The batches of a queue from which a free worker could take an entry now.
@@ -370,11 +373,12 @@ impl Pool {
         let order = state.turns.order();
         let mut last_rank = None;
         let mut entries = 0;
-        for (rank, &queue) in order.iter().enumerate() {
+        'queues: for (rank, &queue) in order.iter().enumerate() {
             for shared in state.startable(queue).filter(|shared| shared.can_be_returned()) {
-                if entries < state.target as usize {
-                    last_rank = Some(rank);
-                    entries += shared.left();
+                last_rank = Some(rank);
+                entries += shared.left();
+                if entries >= state.target as usize {
+                    break 'queues;
                 }
             }
         }
@@ -523,14 +527,17 @@ impl Pool {
 
         let mut state = self.lock();
         loop {
+            state.pop_exhausted_batches();
             if state.is_closed || state.workers > state.wanted_workers() {
                 self.retire_worker(state);
                 return None;
             }
-            let Some((shared, index)) = state.take_in_turn() else {
+            let Some(shared) = state.next_in_turn(Instant::now()) else {
                 state = self.sleep(state);
                 continue;
             };
+            // A worker without the lock may have taken the last entry meanwhile.
+            let Some(index) = shared.take() else { continue };
 
             let taken = self.begin(shared, index);
             self.wake_next_worker(state);

@@ -19,15 +19,18 @@ use crate::runner::worker::instance::Instance;
 /// The thread `tr-fetch-N`: fetches new entries as this consumer, until the task runner stops.
 pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut BoundedConnection) {
     let Instance { pool, queues, settings, stopping, .. } = instance;
-    let mut fetcher =
-        Fetcher { instance, reader: Reader::new(instance, queues, consumer, shared_connection) };
+    let mut fetcher = Fetcher {
+        instance,
+        reader: Reader::new(instance, queues, consumer, shared_connection),
+        short_reads: 0,
+    };
     let mut throughput = Throughput::new(Instant::now());
 
     while !stopping.is_set() {
         let finished = pool.finished();
         let workers = pool.threads() as u64;
         let round_trip = fetcher.reader.round_trip();
-        throughput.measure(finished, workers, round_trip, Instant::now());
+        throughput.measure(finished, workers, round_trip * (1 + fetcher.short_reads), Instant::now());
 
         let most_per_fetch = settings.batch_for(round_trip);
         let fetch_count =
@@ -48,6 +51,9 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut
 struct Fetcher<'a> {
     instance: &'a Instance,
     reader: Reader<'a>,
+    /// How many backlogs take a round trip of their own for less than a full fetch. The workers need enough at hand to
+    /// outlast all those.
+    short_reads: u32,
 }
 
 impl Fetcher<'_> {
@@ -59,7 +65,14 @@ impl Fetcher<'_> {
         demand.longest_turn = u32::try_from(throughput.least_room()).unwrap_or(u32::MAX).max(count);
         demand.most_held = throughput.ahead().saturating_add(pool.threads() as u64);
 
-        match next_fetch(pool.plan_fetch(&demand), &demand.ready, |index| self.reader.since_read(index)) {
+        let plan = pool.plan_fetch(&demand);
+        if !self.instance.store.reads_queues_together() {
+            let is_short =
+                |turn: &&Turn| turn.most < demand.longest_turn && demand.ready.contains(&turn.queue);
+            self.short_reads = plan.iter().filter(is_short).count() as u32;
+        }
+
+        match next_fetch(plan, &demand.ready, |index| self.reader.since_read(index)) {
             FetchStep::Sleep => self.sleep(),
             FetchStep::Block(empty) => self.wait_for_entries(&empty, count),
             FetchStep::Turns(order) => self.take_turns(&order, count),

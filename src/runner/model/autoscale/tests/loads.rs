@@ -3,7 +3,7 @@
 use servers::loads::{Arrival, DURATION, Workload, needed_workers};
 
 use super::*;
-use crate::runner::model::{FetchDemand, Turns};
+use crate::runner::model::{FetchDemand, Startable, Turns};
 
 const INSTANCES: [&str; 3] = ["a", "b", "c"];
 const TICK: Duration = Duration::from_millis(50);
@@ -247,7 +247,8 @@ impl SimulatedGroup {
             let demand =
                 FetchDemand { ready: ready.collect(), most_held: workers as u64, ..FetchDemand::default() };
             self.turns.plan_fetch(&demand, &vec![0; self.queues.len()]);
-            let Some(index) = self.turns.start(demand.ready.into_iter()) else { break };
+            let startable = demand.ready.into_iter().map(|queue| Startable { queue, is_overdue: false });
+            let Some(index) = self.turns.start(startable) else { break };
             let queue = &mut self.queues[index];
             queue.held += 1;
             self.prefetched.push_back((index, queue.waiting.pop_front().expect("it is ready")));
