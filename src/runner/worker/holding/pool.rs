@@ -25,9 +25,8 @@ use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::shared::wakeups::Wakeup;
 use crate::runner::threads::{GracePeriod, StopSignal, Threads};
 
-/// How long a fetched entry may wait for a worker before it is handed back, since another instance may be idle.
-pub(crate) const STALL: Duration = Duration::from_millis(500);
-/// After this time, it starts before its turn. With many distant backlogs, a round of turns can outlast [`STALL`].
+/// An entry that has waited this long starts before its turn. With many distant backlogs, it would otherwise be handed back in
+/// each round of turns.
 const OVERDUE: Duration = Duration::from_millis(125);
 
 /// The worker threads, and the entries that wait for one.

@@ -13,13 +13,12 @@ use std::time::Duration;
 
 use super::claim::{ClaimOutcome, Claimer};
 use super::refused::RefusedSearch;
-use super::rules::{LONGEST_LOOK_INTERVAL, LookSchedule, ReclaimDemand, SuspectAllowance};
+use super::rules::{LONGEST_LOOK_INTERVAL, LookSchedule, ReclaimDemand, STALL, SuspectAllowance};
 use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{LONGEST_OFFER_MS, first_gap};
 use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::store::{BoundedConnection, ClaimRoom, Topic, unless_polled};
-use crate::runner::worker::holding::pool::STALL;
 use crate::runner::worker::holding::returns::return_withdrawn;
 use crate::runner::worker::holding::withdraw_waiting;
 use crate::runner::worker::instance::Instance;

@@ -10,7 +10,6 @@ use crate::base::Instant;
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::model::Turn;
 use crate::runner::settings::MAX_PLAIN_READ;
-use crate::runner::worker::holding::pool::STALL;
 
 /// How long a queue counts as empty while others have entries.
 const EMPTY_FOR: Duration = Duration::from_millis(2);
@@ -23,6 +22,8 @@ pub(super) const OVERTAKE_EVERY: Duration = Duration::from_millis(10);
 pub(super) const LONGEST_LOOK_INTERVAL: Duration = Duration::from_secs(5);
 /// The shortest one, however many notifications arrive.
 const SHORTEST_LOOK_INTERVAL: Duration = Duration::from_millis(20);
+/// How long a fetched entry may wait for a worker before it is handed back, since another instance may be idle.
+pub(super) const STALL: Duration = Duration::from_millis(500);
 
 /// What a fetcher does when the pool has room.
 #[derive(Debug, PartialEq, Eq)]
