@@ -82,8 +82,10 @@ fn leader_work_that_outlasts_its_lease_is_logged_once_with_the_remedy_for_the_ca
                     wait_until(|| instance.calls.len() == 2 && leadership.lease_remaining().is_zero());
                     thread::sleep(SAFE_TTL / 10);
                 });
+                // A renewal could otherwise put the lease back before the work has returned, which needs no warning.
+                wait_until(|| logged.with(remedy).len() >= 2);
                 switch.mend();
-                wait_until(|| !logged.with(remedy).is_empty() && instance.handle.health().is_ok());
+                wait_until(|| instance.handle.health().is_ok());
                 instance.handle.stop().ok();
             });
         });
