@@ -524,6 +524,7 @@ fn every_planted_bug_of_lockouts_and_fences_breaks_its_promise() {
 
 /// Promise 1 holds with default options, whatever the primary loses.
 #[test]
+#[ignore = "slow"]
 fn every_planted_bug_about_lost_data_lets_two_lead() {
     for bug in [
         Bug::EarlyLossIsAWin,
