@@ -19,7 +19,7 @@ pub(crate) struct Turns {
 pub(crate) struct Startable {
     pub(crate) queue: usize,
     /// The task would soon be handed back. It goes before its turn, unless the priority is strict.
-    pub(crate) is_overdue: bool,
+    pub(crate) has_waited_long: bool,
 }
 
 /// What a fetcher knows when it plans a fetch. Queues are named by their indices.
@@ -51,7 +51,7 @@ impl Turns {
 
     /// Chooses which of these queues starts a task, and charges it for that.
     pub(crate) fn start(&mut self, startable: impl Iterator<Item = Startable>) -> Option<usize> {
-        let rank = |it: &Startable| (Reverse(it.is_overdue && !self.is_strict), self.rank(it.queue, 0));
+        let rank = |it: &Startable| (Reverse(it.has_waited_long && !self.is_strict), self.rank(it.queue, 0));
         let queue = startable.min_by_key(rank)?.queue;
         self.positions[queue] += self.stride(queue);
         Some(queue)
@@ -88,16 +88,16 @@ impl Turns {
         queues
     }
 
-    /// Counts all positions from that of the last among the queues that have tasks. So a queue without any saves up no turns.
+    /// Counts all positions from the lowest among the queues that have tasks. So a queue without any saves up no turns.
     ///
     /// No queue stays ahead by more than its part of `most_held` tasks. Otherwise, after starting 1,000 short tasks during one
     /// fetch, it would wait for 1,000 long ones of another.
     fn level(&mut self, with_tasks: &[usize], most_held: u64) {
-        let last = with_tasks.iter().map(|&queue| self.positions[queue]).min().unwrap_or(u128::MAX);
+        let lowest = with_tasks.iter().map(|&queue| self.positions[queue]).min().unwrap_or(u128::MAX);
         let highest = self.highest_weight(with_tasks);
         for queue in 0..self.positions.len() {
             let longest_lead = self.stride(queue) * self.part_of(most_held, queue, highest);
-            self.positions[queue] = self.positions[queue].saturating_sub(last).min(longest_lead);
+            self.positions[queue] = self.positions[queue].saturating_sub(lowest).min(longest_lead);
         }
     }
 

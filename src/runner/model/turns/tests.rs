@@ -11,7 +11,7 @@ fn demand(ready: &[usize], empty: &[usize]) -> FetchDemand {
 }
 
 fn in_time(queue: usize) -> Startable {
-    Startable { queue, is_overdue: false }
+    Startable { queue, has_waited_long: false }
 }
 
 /// How many of the next starts go to each of three queues, if those that are `ready` always have a task at hand.
@@ -75,9 +75,9 @@ fn an_empty_queue_is_read_before_a_backlog_unless_that_has_strict_priority() {
 }
 
 #[test]
-fn an_overdue_task_goes_first_unless_the_priority_is_strict() {
+fn a_task_that_has_waited_long_goes_first_unless_the_priority_is_strict() {
     for (is_strict, first) in [(false, 1), (true, 0)] {
-        let startable = [in_time(0), Startable { queue: 1, is_overdue: true }];
+        let startable = [in_time(0), Startable { queue: 1, has_waited_long: true }];
         assert_eq!(Turns::new(vec![6, 1], is_strict).start(startable.into_iter()), Some(first));
     }
 }

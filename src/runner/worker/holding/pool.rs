@@ -27,7 +27,7 @@ use crate::runner::threads::{GracePeriod, StopSignal, Threads};
 
 /// An entry that has waited this long starts before its turn. With many distant backlogs, it would otherwise be handed back in
 /// each round of turns.
-const OVERDUE: Duration = Duration::from_millis(125);
+const LONG_WAIT: Duration = Duration::from_millis(125);
 
 /// The worker threads, and the entries that wait for one.
 ///
@@ -146,8 +146,10 @@ impl PoolState {
     /// The first batch of the queue whose turn it is.
     fn next_in_turn(&mut self, now: Instant) -> Option<Arc<SharedBatch>> {
         let fronts = self.lines.iter().filter_map(VecDeque::front).filter(|shared| !shared.is_capped());
-        let startable =
-            fronts.map(|shared| Startable { queue: shared.queue, is_overdue: shared.added + OVERDUE <= now });
+        let startable = fronts.map(|shared| Startable {
+            queue: shared.queue,
+            has_waited_long: shared.added + LONG_WAIT <= now,
+        });
         let queue = self.turns.start(startable)?;
         self.lines[queue].front().cloned()
     }

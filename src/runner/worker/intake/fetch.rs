@@ -61,7 +61,7 @@ impl Fetcher<'_> {
     fn fetch_next(&mut self, count: u32, throughput: &Throughput) {
         let pool = &self.instance.pool;
         let mut demand = self.usable_queues();
-        // Very short tasks need full reads from every queue. Their workers finish the least room within a few milliseconds.
+        // With very short tasks, a turn covers a few milliseconds of work. Even a light queue then fills its read.
         demand.longest_turn = u32::try_from(throughput.least_room()).unwrap_or(u32::MAX).max(count);
         demand.most_held = throughput.ahead().saturating_add(pool.threads() as u64);
 

@@ -247,7 +247,7 @@ impl SimulatedGroup {
             let demand =
                 FetchDemand { ready: ready.collect(), most_held: workers as u64, ..FetchDemand::default() };
             self.turns.plan_fetch(&demand, &vec![0; self.queues.len()]);
-            let startable = demand.ready.into_iter().map(|queue| Startable { queue, is_overdue: false });
+            let startable = demand.ready.into_iter().map(|queue| Startable { queue, has_waited_long: false });
             let Some(index) = self.turns.start(startable) else { break };
             let queue = &mut self.queues[index];
             queue.held += 1;
