@@ -78,7 +78,8 @@ run() {
         if ((short)); then
             # This still has each kind of server and each fault. The tests mostly wait for their servers, so they run side by side.
             cargo test --test soak -- --test-threads=4 --show-output failover:: \
-                --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped --skip distant:: --skip haproxy::
+                --skip sentinels_whose_master_is_killed --skip cluster_whose_master_is_stopped --skip distant:: --skip haproxy:: \
+                --skip stalls::
         else
             PATH=$PATH:/usr/sbin
             type -P haproxy >/dev/null || tests/scripts/install_packages.sh haproxy

@@ -1,7 +1,7 @@
 //! Calls: sending a request to the right server, until each command has its reply.
 //!
-//! An exchange ([`connection`]) writes once and reads once, and [`resend::decide`] says what is sent again. The loop in
-//! [`Connection::resend`] joins the two. Nothing else resends.
+//! An exchange ([`connection`]) writes once and reads once, and [`resend::decide`] says what is sent again. A [`Call`] joins
+//! the two. Nothing else resends.
 //!
 //! If an idle socket turns out to be closed before anything was written, the exchange opens a new one.
 
@@ -10,6 +10,7 @@ pub(super) mod changes;
 pub(super) mod confirm;
 pub(super) mod connection;
 pub(super) mod digests;
+mod progress;
 pub(super) mod request;
 pub(super) mod resend;
 mod seeds;
@@ -17,30 +18,18 @@ pub(super) mod size_limit;
 #[cfg(feature = "runner")]
 mod together;
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::ops::ControlFlow;
 
 use redis::Cmd;
 
-use self::attempt::{Attempt, Reply, Route, fewer_replicas};
+use self::attempt::{Reply, Route};
 use self::connection::{Connection, Sent};
+use self::progress::Call;
 use self::request::{Pipeline, Request, Wait};
-use self::resend::{MAX_REDIRECTS, Next, Resends, Scope, decide};
 use super::deadline::Deadline;
 use super::endpoint::Topology;
 use super::endpoint::cluster::Redirect;
 use super::endpoint::server::Address;
-use super::error::CallError;
-use crate::base::Instant;
-
-/// How long to wait after TRYAGAIN: the keys of the slot are being moved one by one.
-const MOVING_PAUSE: Duration = Duration::from_millis(20);
-/// If no node serves a slot, calls are resent only once for this long, which keeps the outage quiet.
-const SEARCH_PAUSE: Duration = Duration::from_secs(10);
-
-const HALF_MOVED: &str = "the cluster is moving the slot, and its keys stayed at two nodes for all the time allowed; if nobody \
-    continues the move, finish it (MIGRATE the rest, then CLUSTER SETSLOT ... NODE at both nodes), or bring the keys \
-    back and cancel it (CLUSTER SETSLOT ... STABLE)";
 
 /// The result of a call.
 #[derive(Default)]
@@ -160,91 +149,21 @@ impl Connection {
         request: &Request,
         wait: Option<Wait<'_>>,
         route: Route,
-        sent: Option<Sent>,
+        mut sent: Option<Sent>,
         deadline: &Deadline,
     ) -> Response {
-        let whole = Pipeline { request, pending: &request.positions(), wait };
-        let sent = sent.unwrap_or_else(|| self.send(&route, whole, deadline));
-        let attempt = self.receive(sent, &route, whole, deadline);
-        self.resend(request, wait, route, attempt, deadline)
-    }
-
-    /// After a request's first attempt, sends whatever [`decide`] says. That bounds each kind of resend, and nothing is sent
-    /// after the deadline.
-    fn resend(
-        &mut self,
-        request: &Request,
-        wait: Option<Wait<'_>>,
-        mut route: Route,
-        mut attempt: Attempt,
-        deadline: &Deadline,
-    ) -> Response {
-        let (scope, map) = match &self.connector.endpoint.topology {
-            _ if route.needs_kept => (Scope::SameConnection, None),
-            Topology::Cluster(map) => (Scope::Slot(request.slot()), Some(Arc::clone(map))),
-            Topology::Server | Topology::Sentinel(_) => (Scope::Primary, None),
-        };
-        let mut response = Response::default();
-        let searchable = map.as_ref().filter(|_| Instant::now() >= self.next_search_at);
-        let mut resends = Resends::new(searchable.map_or(1, |map| map.node_count()));
-        let mut refusal_of_replica = None;
-        let mut pending = request.positions();
-
-        let given_up = loop {
-            let next = decide(&attempt, &pending, scope, &resends);
-            resends.note(&next);
-            let is_done_with_node = !matches!(next, Next::WithNewLogin | Next::InFull(..));
-            if let (Scope::Slot(slot), Some(map)) = (scope, &map)
-                && is_done_with_node
-                && !attempt.is_outdated
-            {
-                self.learn(map, &route, slot, &attempt);
+        let mut call = Call::new(self, request, wait, route);
+        loop {
+            let sent = sent.take().unwrap_or_else(|| self.send(&call.route, call.pipeline(), deadline));
+            let attempt = self.receive(sent, &call.route, call.pipeline(), deadline);
+            if let Some(pause) = call.pause_after(&attempt) {
+                // The call notices by itself if the deadline has come first.
+                deadline.pause(pause).ok();
             }
-
-            match next {
-                Next::Return => break None,
-                Next::GiveUp(node, positions) => break Some((too_many_redirects(&node), positions)),
-                Next::WithNewLogin => {}
-                Next::ToNewPrimary => refusal_of_replica = Some(attempt),
-                Next::InFull(kept, positions) => {
-                    // The first `WAIT` says nothing about these scripts, so it is sent again.
-                    let scripts = Pipeline { request, pending: &positions, wait };
-                    attempt = attempt.completed_by(self.exchange(&kept, scripts, deadline));
-                    continue;
-                }
-                Next::Follow(redirect, positions) => {
-                    if redirect == Redirect::Later && deadline.pause(MOVING_PAUSE).is_err() {
-                        break Some((HALF_MOVED.to_owned(), positions));
-                    }
-                    if deadline.remaining().is_none() {
-                        break None;
-                    }
-                    self.record(attempt, &pending, &mut response);
-                    pending = positions;
-                    route = self.route_after(redirect, request);
-                }
+            if let ControlFlow::Break(response) = call.advance(self, attempt, deadline) {
+                return response;
             }
-            let searched_from = self.connector.next_node;
-            attempt = self.exchange(&route, Pipeline { request, pending: &pending, wait }, deadline);
-            resends.note_search(self.connector.next_node.saturating_sub(searched_from));
-        };
-
-        if let Scope::Slot(slot) = scope
-            && searchable.is_some()
-            && attempt.results.iter().any(|result| attempt.redirect(slot, result) == Some(Redirect::NextNode))
-        {
-            self.next_search_at = Instant::now() + SEARCH_PAUSE;
         }
-
-        response.is_outdated = attempt.is_outdated;
-        response.route = CallRoute { kept: attempt.kept.take(), is_split: pending.len() < request.len() };
-        // If no primary was reached, the refusal says more than the failure to connect.
-        let last = refusal_of_replica.filter(|_| attempt.address.is_none()).unwrap_or(attempt);
-        self.record(last, &pending, &mut response);
-        if map.is_some() {
-            explain_cluster_errors(&mut response.replies, &request.key, given_up);
-        }
-        response
     }
 
     /// The route to the server that has the request's keys, as far as that is known.
@@ -258,39 +177,6 @@ impl Connection {
             Redirect::Moved(node) => Route { node: Some(node), ..Route::default() },
             Redirect::Ask(node) => Route { node: Some(node), is_asking: true, ..Route::default() },
             Redirect::Later | Redirect::Elsewhere | Redirect::NextNode => self.route_for(request),
-        }
-    }
-
-    /// Puts an attempt's replies at these positions. The first attempt has all of them, and later ones replace some.
-    fn record(&self, attempt: Attempt, positions: &[usize], response: &mut Response) {
-        let address = attempt.address.as_ref();
-        let replies = attempt.results.into_iter().map(|result| self.reply("it", address, result));
-        if response.replies.is_empty() {
-            response.replies = replies.collect();
-        } else {
-            for (position, reply) in positions.iter().zip(replies) {
-                response.replies[*position] = reply;
-            }
-        }
-        response.wait = fewer_replicas(response.wait.take(), attempt.wait);
-    }
-}
-
-fn too_many_redirects(node: &Address) -> String {
-    format!(
-        "gave up after {MAX_REDIRECTS} redirects, the next one to {node}: the cluster's nodes do not agree on \
-         which of them has the slot"
-    )
-}
-
-/// Adds the key to each error, and the reason for giving up to those at the given positions.
-fn explain_cluster_errors(replies: &mut [Reply], key: &str, given_up: Option<(String, Vec<usize>)>) {
-    let (why, positions) = given_up.unwrap_or_default();
-    for (position, reply) in replies.iter_mut().enumerate() {
-        let Err(error) = reply else { continue };
-        *error = error.clone().about_cluster_key(key);
-        if positions.binary_search(&position).is_ok() {
-            *error = CallError::new(error.outcome(), error.class(), &*why).with_source(error.clone());
         }
     }
 }

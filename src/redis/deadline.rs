@@ -110,14 +110,26 @@ impl Deadline {
         awaited: Option<(BorrowedFd<'_>, Interest)>,
         limit: Duration,
     ) -> io::Result<bool> {
+        Ok(self.first_ready(awaited.into_iter(), limit)?.is_some())
+    }
+
+    /// The same for several descriptors. Returns the position of the first one that is ready.
+    pub(super) fn first_ready<'a>(
+        &'a self,
+        awaited: impl ExactSizeIterator<Item = (BorrowedFd<'a>, Interest)>,
+        limit: Duration,
+    ) -> io::Result<Option<usize>> {
         let left = self.remaining().ok_or(io::ErrorKind::TimedOut)?;
         let part = (left / POLL_PART).max(SHORTEST_POLL).min(left);
         let woken = self.waker.0.as_ref().map(|ends| (ends.woken.as_fd(), Interest::Read));
-        let [is_ready, is_woken] = os::poll([awaited, woken], part.min(limit))?;
-        if is_woken {
-            self.waker.reset();
+        let waker_position = awaited.len();
+        match os::poll(awaited.chain(woken), part.min(limit))? {
+            Some(position) if position == waker_position => {
+                self.waker.reset();
+                Ok(None)
+            }
+            position => Ok(position),
         }
-        Ok(is_ready)
     }
 }
 
@@ -151,7 +163,7 @@ impl Waker {
     /// Waits until it is woken, for `limit` at most. It may return early.
     pub(crate) fn wait(&self, limit: Duration) {
         let Some(ends) = &self.0 else { return };
-        os::poll([Some((ends.woken.as_fd(), Interest::Read))], limit).ok();
+        os::poll([(ends.woken.as_fd(), Interest::Read)], limit).ok();
         self.reset();
     }
 

@@ -33,7 +33,7 @@ fn a_child_process_keeps_no_socket_open() -> io::Result<()> {
     let mut child = Command::new("cmd").stdin(Stdio::piped()).stdout(Stdio::null()).spawn()?;
     drop((client, first_end, second_end));
     let are_closed = [server, peer_of_first, peer_of_second]
-        .map(|peer| os::poll([Some((peer.as_fd(), Interest::Read))], CAP).is_ok_and(|[is_ready]| is_ready));
+        .map(|peer| os::poll([(peer.as_fd(), Interest::Read)], CAP).is_ok_and(|ready| ready.is_some()));
     assert_eq!(child.try_wait()?, None);
     child.kill()?;
     child.wait()?;

@@ -60,21 +60,20 @@ pub(crate) fn shut_down(socket: &OwnedFd) -> io::Result<()> {
     Ok(net::shutdown(socket, Shutdown::Both)?)
 }
 
-/// Waits up to `limit` until one of the sockets is ready, and says for each whether it is. It may return early.
-pub(crate) fn poll<const N: usize>(
-    sockets: [Option<(BorrowedFd<'_>, Interest)>; N],
+/// Waits up to `limit` until one of the sockets is ready, and returns the position of the first that is. It may return early.
+pub(crate) fn poll<'a>(
+    sockets: impl IntoIterator<Item = (BorrowedFd<'a>, Interest)>,
     limit: Duration,
-) -> io::Result<[bool; N]> {
+) -> io::Result<Option<usize>> {
     let limit = limit.min(LONGEST_POLL);
-    let mut entries =
-        Vec::from_iter(sockets.into_iter().flatten().map(|(socket, interest)| match interest {
-            Interest::Read => PollFd::from_borrowed_fd(socket, PollFlags::IN),
-            Interest::Write => PollFd::from_borrowed_fd(socket, PollFlags::OUT),
-        }));
+    let mut entries = Vec::from_iter(sockets.into_iter().map(|(socket, interest)| match interest {
+        Interest::Read => PollFd::from_borrowed_fd(socket, PollFlags::IN),
+        Interest::Write => PollFd::from_borrowed_fd(socket, PollFlags::OUT),
+    }));
     // Windows refuses to poll an empty list.
     if entries.is_empty() {
         thread::sleep(limit);
-        return Ok([false; N]);
+        return Ok(None);
     }
 
     let timeout = Timespec::try_from(limit).expect("a day fits into a timespec");
@@ -82,8 +81,7 @@ pub(crate) fn poll<const N: usize>(
         Ok(_) | Err(Errno::INTR) => {}
         Err(errno) => return Err(errno.into()),
     }
-    let mut are_ready = entries.iter().map(|entry| !entry.revents().is_empty());
-    Ok(sockets.map(|socket| socket.is_some() && are_ready.next() == Some(true)))
+    Ok(entries.iter().position(|entry| !entry.revents().is_empty()))
 }
 
 #[cfg(test)]
@@ -92,12 +90,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_poll_says_which_sockets_are_ready() -> io::Result<()> {
+    fn a_poll_says_which_socket_is_ready() -> io::Result<()> {
         let (silent, _peer) = socket_pair()?;
         let (closed, _) = socket_pair()?;
-        let [silent, closed] = [&silent, &closed].map(|end| Some((end.as_fd(), Interest::Read)));
-        assert_eq!(poll([None, silent, closed], Duration::from_secs(30))?, [false, false, true]);
-        assert_eq!(poll([None], Duration::ZERO)?, [false]);
+        let [silent, closed] = [&silent, &closed].map(|end| (end.as_fd(), Interest::Read));
+        assert_eq!(poll([silent, closed], Duration::from_secs(30))?, Some(1));
+        assert_eq!(poll([], Duration::ZERO)?, None);
         Ok(())
     }
 }

@@ -17,7 +17,7 @@ pub(crate) type Reply = Result<Value, CallError>;
 pub(super) type RawReply = Result<Value, CallError>;
 
 /// The server for the next attempt of a call.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Route {
     /// A node of a cluster; `None` for the only server, or for any node.
     pub(super) node: Option<Address>,
@@ -42,6 +42,8 @@ pub(super) struct Attempt {
     pub(super) has_new_user: bool,
     /// Whether the guard has refused to send.
     pub(super) is_outdated: bool,
+    /// Whether other calls had a part in its exchange.
+    pub(super) is_shared: bool,
 }
 
 impl Attempt {
@@ -70,6 +72,7 @@ impl Attempt {
             kept: self.kept.clone(),
             has_new_user: self.has_new_user,
             is_outdated: self.is_outdated,
+            is_shared: true,
         }
     }
 
@@ -80,7 +83,7 @@ impl Attempt {
             *result = new;
         }
         let wait = fewer_replicas(self.wait, in_full.wait);
-        Self { address: self.address, results: self.results, wait, ..in_full }
+        Self { address: self.address, results: self.results, wait, is_shared: self.is_shared, ..in_full }
     }
 
     /// Where to send a command of a cluster that was not executed.

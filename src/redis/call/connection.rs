@@ -168,6 +168,22 @@ impl Connection {
         !self.connected.is_empty()
     }
 
+    /// Whether it has kept a socket for this route.
+    #[cfg(feature = "runner")]
+    pub(super) fn is_connected(&self, route: &Route) -> bool {
+        let node =
+            route.node.as_ref().or(self.any_node.as_ref()).filter(|_| self.connector.endpoint.is_cluster());
+        self.connected.contains_key(&node.cloned())
+    }
+
+    /// Lets a call whose node is unknown use a kept socket. A new one could replace that before its writes are confirmed.
+    #[cfg(feature = "runner")]
+    pub(super) fn prefer_connected_node(&mut self) {
+        if !self.connected.contains_key(&self.any_node) {
+            self.any_node = self.connected.keys().next().cloned().flatten();
+        }
+    }
+
     /// Lets the next call connect again.
     pub(crate) fn disconnect(&mut self) {
         self.connected.clear();
@@ -187,7 +203,7 @@ impl Connection {
                 (Some(Redirect::Moved(node)), _) => {
                     map.learn(slot, node);
                     // It had the slot, and may be used for nothing else.
-                    if route.node.is_some() {
+                    if route.node.is_some() && !attempt.is_shared {
                         self.connected.remove(&attempt.address);
                     }
                 }

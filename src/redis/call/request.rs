@@ -89,12 +89,17 @@ impl Request {
         request
     }
 
-    /// The commands of several requests, which must agree on [packing](Self::pack_lists_at). Each keeps its own order.
+    /// The commands of several requests, and the positions of those that are pending. Each request keeps its own order.
+    ///
+    /// There is at least one, and they must agree on [packing](Self::pack_lists_at).
     #[cfg(feature = "runner")]
-    pub(in crate::redis) fn join(requests: &[&Self]) -> Self {
-        let first = requests[0];
+    pub(in crate::redis) fn join<'a>(pipelines: impl Iterator<Item = Pipeline<'a>>) -> (Self, Vec<usize>) {
+        let mut pipelines = pipelines.peekable();
+        let first = pipelines.peek().expect("there is a request to join").request;
         let mut joined = Self { packed_depth: first.packed_depth, ..Self::about(&first.key).in_any_order() };
-        for request in requests {
+        let mut all_pending = Vec::new();
+        for Pipeline { request, pending, .. } in pipelines {
+            all_pending.extend(pending.iter().map(|position| joined.len() + position));
             debug_assert!(request.packed_depth == first.packed_depth && !request.is_discarded_if_abandoned);
             let offset = joined.bytes.len();
             let shift = |range: &Range<usize>| range.start + offset..range.end + offset;
@@ -106,7 +111,7 @@ impl Request {
             }
             joined.bytes.extend_from_slice(&request.bytes);
         }
-        joined
+        (joined, all_pending)
     }
 
     /// Whether its replies need no [packing](Self::pack_lists_at).

@@ -1,54 +1,176 @@
-//! Independent requests that share a round trip.
+//! Independent requests that share their round trips.
 //!
-//! They are written at once, and from then on each is a call of its own: its replies alone decide what is sent again.
+//! Each is a [`Call`] of its own, whose replies alone decide what is sent again. Those that go to one server are written at once,
+//! and all servers are asked at the same time. So a slow slot or node keeps no other request from being executed.
+
+use std::mem;
+use std::ops::ControlFlow;
 
 use super::Response;
-use super::connection::Connection;
+use super::attempt::{Attempt, Route};
+use super::connection::{Connection, Sent};
+use super::progress::Call;
 use super::request::{Pipeline, Request};
+use crate::base::Instant;
+use crate::base::os::Interest;
 use crate::redis::deadline::Deadline;
-use crate::redis::endpoint::{Endpoint, Topology};
 
 impl Connection {
-    /// Executes requests [for one server](Endpoint::group_by_server) in one round trip, and returns a response to each.
+    /// Executes requests together, and returns a response to each.
     ///
     /// They must not depend on each other, since one that is sent again runs after the others.
     pub(crate) fn call_together(&mut self, requests: &[&Request], deadline: &Deadline) -> Vec<Response> {
         if let [request] = requests {
             return vec![self.call_and_wait(request, None, deadline)];
         }
-        let Some(first) = requests.first() else { return Vec::new() };
 
-        let route = self.route_for(first);
-        let joined = Request::join(requests);
-        let pipeline = Pipeline { request: &joined, pending: &joined.positions(), wait: None };
-        let mut attempt = self.exchange(&route, pipeline, deadline);
-
-        let complete = |request: &&Request| {
-            self.resend(request, None, route.clone(), attempt.take_first(request.len()), deadline)
+        let calls = requests.iter().map(|request| Call::new(self, request, None, self.route_for(request)));
+        let mut calls = SharedCalls {
+            calls: calls.collect(),
+            responses: requests.iter().map(|_| Response::default()).collect(),
+            unsent: (0..requests.len()).collect(),
+            in_flight: Vec::new(),
+            paused: Vec::new(),
+            connection: self,
+            deadline,
         };
-        requests.iter().map(complete).collect()
+        while !calls.are_done() {
+            while calls.send_next() {}
+            calls.wait_and_receive();
+            calls.resume_paused();
+        }
+        calls.responses
     }
 }
 
-impl Endpoint {
-    /// The positions of these requests, grouped by the server that has their keys.
+/// Calls on their way. Each is named by its index, and is unsent, in flight, paused or done.
+struct SharedCalls<'a> {
+    connection: &'a mut Connection,
+    deadline: &'a Deadline,
+    calls: Vec<Call<'a>>,
+    responses: Vec<Response>,
+    unsent: Vec<usize>,
+    /// At most one for each server.
+    in_flight: Vec<Exchange>,
+    paused: Vec<PausedCall>,
+}
+
+/// The pending commands of several calls, which were sent by one route.
+struct Exchange {
+    members: Vec<usize>,
+    route: Route,
+    joined: Request,
+    pending: Vec<usize>,
+    sent: Sent,
+}
+
+/// A call that waits for its slot to move.
+struct PausedCall {
+    index: usize,
+    attempt: Attempt,
+    until: Instant,
+}
+
+impl SharedCalls<'_> {
+    fn are_done(&self) -> bool {
+        self.unsent.is_empty() && self.in_flight.is_empty() && self.paused.is_empty()
+    }
+
+    /// Sends the calls that have the next route. Returns false if none can be sent now.
+    fn send_next(&mut self) -> bool {
+        let Some(route) = self.next_route() else { return false };
+        let has_route = |index: &mut usize| self.calls[*index].route == route;
+        let members = Vec::from_iter(self.unsent.extract_if(.., has_route));
+        let (joined, pending) = Request::join(members.iter().map(|&index| self.calls[index].pipeline()));
+
+        if route.node.is_none() {
+            self.connection.prefer_connected_node();
+        }
+        // Connecting can hang, and must leave the others time for their replies.
+        let has_others = !self.unsent.is_empty() || !self.in_flight.is_empty();
+        let may_hang = has_others && !self.connection.is_connected(&route);
+        let deadline = if may_hang { &self.deadline.share(2) } else { self.deadline };
+
+        let pipeline = Pipeline { request: &joined, pending: &pending, wait: None };
+        let sent = self.connection.send(&route, pipeline, deadline);
+        self.in_flight.push(Exchange { members, route, joined, pending, sent });
+        true
+    }
+
+    /// The route of an unsent call whose server has no exchange in flight. Open connections come first.
     ///
-    /// A request whose node is unknown stays alone. It will probably be redirected, which must use up no other's time.
-    pub(crate) fn group_by_server(&self, requests: &[Request]) -> Vec<Vec<usize>> {
-        let mut groups = Vec::<(_, Vec<usize>)>::new();
-        for (position, request) in requests.iter().enumerate() {
-            let node = match &self.topology {
-                Topology::Cluster(map) => map.node_of(request.slot()),
-                Topology::Server | Topology::Sentinel(_) => None,
-            };
-            let is_known = node.is_some() || !self.is_cluster();
-            match groups.iter_mut().find(|(other, _)| is_known && *other == node) {
-                Some((_, positions)) => positions.push(position),
-                None => groups.push((node, vec![position])),
+    /// A call whose node is unknown may reach any of them, and so is never in flight beside others.
+    fn next_route(&self) -> Option<Route> {
+        let is_free = |route: &&Route| {
+            let is_elsewhere =
+                |other: &Route| route.node.is_some() && other.node.is_some() && route.node != other.node;
+            self.in_flight.iter().all(|exchange| is_elsewhere(&exchange.route))
+        };
+        let routes = self.unsent.iter().map(|&index| &self.calls[index].route).filter(is_free);
+        routes.min_by_key(|route| (route.node.is_none(), !self.connection.is_connected(route))).cloned()
+    }
+
+    /// Receives from the server that answers first, unless a pause ends before that.
+    fn wait_and_receive(&mut self) {
+        let Some(position) = self.first_to_answer() else { return };
+        let Exchange { members, route, joined, pending, sent } = self.in_flight.swap_remove(position);
+        let pipeline = Pipeline { request: &joined, pending: &pending, wait: None };
+        let mut joint_attempt = self.connection.receive(sent, &route, pipeline, self.deadline);
+
+        for index in members {
+            let attempt = joint_attempt.take_first(self.calls[index].pipeline().pending.len());
+            match self.calls[index].pause_after(&attempt) {
+                Some(pause) => self.paused.push(PausedCall { index, attempt, until: Instant::now() + pause }),
+                None => self.advance(index, attempt),
             }
         }
-        // A node becomes unknown when it fails, so those requests come last.
-        groups.sort_by_key(|(node, _)| node.is_none());
-        groups.into_iter().map(|(_, positions)| positions).collect()
+        self.forget_closed_route(&Route { node: joint_attempt.address, ..route });
+    }
+
+    /// Waits until an exchange has a result, and returns its position. After the deadline, each has one.
+    fn first_to_answer(&mut self) -> Option<usize> {
+        let resume_at = self.paused.iter().map(|paused| paused.until).min();
+        if self.in_flight.len() == 1 && resume_at.is_none() {
+            return Some(0);
+        }
+
+        let mut sockets = Vec::new();
+        for (position, exchange) in self.in_flight.iter_mut().enumerate() {
+            let Ok(connected) = &mut exchange.sent else { return Some(position) };
+            sockets.push((connected.stream.descriptor(), Interest::Read));
+        }
+        let pause = resume_at.unwrap_or(Instant::NEVER).time_left();
+        match self.deadline.first_ready(sockets.iter().copied(), pause) {
+            Ok(position) => position,
+            Err(_) => (!sockets.is_empty()).then_some(0),
+        }
+    }
+
+    fn resume_paused(&mut self) {
+        let is_late = self.deadline.remaining().is_none();
+        for paused in mem::take(&mut self.paused) {
+            if is_late || paused.until <= Instant::now() {
+                self.advance(paused.index, paused.attempt);
+            } else {
+                self.paused.push(paused);
+            }
+        }
+    }
+
+    fn advance(&mut self, index: usize, attempt: Attempt) {
+        match self.calls[index].advance(self.connection, attempt, self.deadline) {
+            ControlFlow::Break(response) => self.responses[index] = response,
+            ControlFlow::Continue(()) => self.unsent.push(index),
+        }
+    }
+
+    /// If the connection to a node was closed, no later one may stand in for it: `WAIT` would not cover the earlier writes.
+    fn forget_closed_route(&mut self, route: &Route) {
+        if route.node.is_none() || self.connection.is_connected(route) {
+            return;
+        }
+        for response in &mut self.responses {
+            response.route.kept.take_if(|kept| kept.node == route.node);
+        }
     }
 }

@@ -76,6 +76,12 @@ impl Stream {
         self.socket().peer
     }
 
+    /// The socket, which becomes readable when a reply arrives.
+    #[cfg(feature = "runner")]
+    pub(in crate::redis) fn descriptor(&mut self) -> os::BorrowedFd<'_> {
+        self.socket().descriptor.fd.as_fd()
+    }
+
     pub(in crate::redis) fn closer(&mut self) -> Closer {
         Closer(Arc::downgrade(&self.socket().descriptor))
     }

@@ -6,6 +6,9 @@
 mod confirming;
 pub(super) mod pool;
 mod sharing;
+mod stall;
+#[cfg(test)]
+mod tests;
 
 use std::borrow::Borrow;
 use std::error::Error as _;
@@ -17,6 +20,7 @@ use redis::{Cmd, FromRedisValue};
 
 use self::pool::{BorrowLimit, Borrower, ConnectionPool, Loan, WaitOutcome, stopping};
 use self::sharing::{CallBounds, MOST_BYTES, MOST_CALLS};
+use self::stall::Stall;
 use super::reply::decode;
 use crate::base::{Instant, os};
 use crate::redis::{
@@ -65,6 +69,8 @@ pub(crate) struct BoundedConnection {
     /// Whether every call [waits for the replicas](confirming).
     confirms_all: bool,
     time_for_replicas: Duration,
+    /// Set if its calls must not keep waiting for one node of a cluster.
+    stall: Option<Arc<Stall>>,
 }
 
 /// The state of [`on_one_server`].
@@ -134,6 +140,7 @@ impl BoundedConnection {
             pinned: None,
             confirms_all: false,
             time_for_replicas: Duration::ZERO,
+            stall: None,
         }
     }
 
@@ -161,7 +168,18 @@ impl BoundedConnection {
     /// The same pool and bounds, for another thread.
     fn another(&self) -> Self {
         let connection = Self::new(Arc::clone(&self.pool), self.borrow_limit, &self.stop, self.call_limit);
-        Self { deadline: self.deadline, confirms_all: self.confirms_all, ..connection }
+        Self {
+            deadline: self.deadline,
+            confirms_all: self.confirms_all,
+            stall: self.stall.clone(),
+            ..connection
+        }
+    }
+
+    /// On a cluster, shortens the calls during a [`Stall`]. That is for a thread which works for all queues, and repeats what
+    /// has failed.
+    pub(crate) fn shorten_calls_in_a_stall(&mut self) {
+        self.stall = self.pool.is_cluster().then(Arc::default);
     }
 
     /// Whether the system has refused a descriptor for this long.
@@ -289,21 +307,25 @@ impl BoundedConnection {
     }
 
     /// Sends requests that do not depend on each other, and returns the replies to each. That takes one round trip, and one call
-    /// limit, for each server and [`MOST_CALLS`] requests.
+    /// limit, for each [`MOST_CALLS`] requests.
     pub(in crate::runner::store) fn send_each(&mut self, requests: &[Request]) -> Vec<Vec<Reply>> {
-        let mut replies = vec![Vec::new(); requests.len()];
-        let groups = self.pool.endpoint.group_by_server(requests);
-        for positions in groups.iter().flat_map(|group| group.chunks(MOST_CALLS)) {
-            let part = Vec::from_iter(positions.iter().map(|&position| &requests[position]));
-            let responses = match self.take_loan(&self.stop, self.call_limit) {
-                Ok((loan, end)) => self.send_together(loan, &part, end),
-                Err(error) => part.iter().map(|_| Err(error.clone())).collect(),
-            };
-            for (&position, response) in positions.iter().zip(responses) {
-                replies[position] = self.accept(&requests[position], response);
-            }
+        requests.chunks(MOST_CALLS).flat_map(|part| self.send_each_within(self.call_limit, part)).collect()
+    }
+
+    /// Like [`send_each`](Self::send_each), in a single round trip with this time limit. The caller bounds the requests.
+    pub(in crate::runner::store) fn send_each_within(
+        &mut self,
+        limit: Duration,
+        requests: &[Request],
+    ) -> Vec<Vec<Reply>> {
+        if requests.is_empty() {
+            return Vec::new();
         }
-        replies
+        let responses = match self.take_loan(&self.stop, limit) {
+            Ok((loan, end)) => self.send_together(loan, &Vec::from_iter(requests), end),
+            Err(error) => requests.iter().map(|_| Err(error.clone())).collect(),
+        };
+        requests.iter().zip(responses).map(|(request, response)| self.accept(request, response)).collect()
     }
 
     /// Sends a request within the call limit, and returns a reply for each command. It may [share](sharing) its round trip.
@@ -344,7 +366,7 @@ impl BoundedConnection {
         responses.swap_remove(0)
     }
 
-    /// Sends requests for one server in one round trip, and returns a response to each.
+    /// Sends requests in one round trip, and returns a response to each.
     fn send_together(
         &self,
         loan: Loan<'_>,
@@ -390,6 +412,7 @@ impl BoundedConnection {
             WaitOutcome::Taken(_) => unreachable!("no call was offered"),
         };
         let began = Instant::now();
+        let limit = self.stall.as_ref().map_or(limit, |stall| stall.limit(limit, began));
         let end = self.deadline.min(began + limit);
         let is_client = matches!(self.borrow_limit.borrower, Borrower::Client);
         match lend(end) {
@@ -419,7 +442,13 @@ impl BoundedConnection {
         let has_slot = |slot| requests.iter().any(|request| request.slot() == slot);
         let pinned = self.pinned.as_ref().filter(|pinned| pinned.slot.is_none_or(has_slot));
         loan.connection.guard.only_in = pinned.map(|pinned| (Arc::clone(&pinned.key), pinned.generation));
+        let began = Instant::now();
         let responses = send(&mut loan.connection, &deadline);
+        if let Some(stall) = &self.stall
+            && responses.as_ref().iter().any(|response| response.replies.iter().any(Result::is_err))
+        {
+            stall.note_failure(began.elapsed(), self.call_limit, Instant::now());
+        }
 
         // Tell the pool whether the server could be reached, and give the connection back.
         loan.note_outage(&responses.as_ref()[0].replies);

@@ -10,6 +10,7 @@ pub(crate) mod planned;
 mod queue;
 mod servers;
 mod slots;
+mod stalls;
 
 use std::thread;
 use std::time::Duration;

@@ -112,7 +112,7 @@ impl BoundedConnection {
         (self.accept(request, response.map(|[response]| response)), result)
     }
 
-    /// Executes requests for one server in one round trip, by `end`, and waits for the replicas.
+    /// Executes requests in one round trip, by `end`, and waits for the replicas.
     pub(super) fn call_and_confirm(
         connection: &mut Connection,
         requests: &[&Request],
