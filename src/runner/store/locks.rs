@@ -4,6 +4,7 @@
 //! another scope holds the key, a task takes it with `@<scope>` appended, and on a cluster a hash tag after `unique:`.
 //! Go's locks have no scope, and exclude all scopes.
 
+use std::borrow::Borrow;
 use std::iter;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use super::keys::{LOCK_PREFIX, unique_lock};
 use super::reply::{decode, malformed};
 use super::{QueueKeys, QueueStore, Script, Session, script};
 use crate::base::{Instant, millis};
-use crate::redis::{CallError, ErrorCode, Outcome, Reply};
+use crate::redis::{CallError, ErrorCode, Reply, Request};
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, UniqueLock};
 
@@ -25,6 +26,8 @@ const RELEASE_ALL: Script = script!("locks/release_all");
 
 /// How many locks one call releases.
 const MAX_LOCKS: usize = 1000;
+/// How many locks share a round trip on a cluster, where each is a request of its own.
+pub(super) const CLUSTER_LOCKS: usize = 200;
 
 /// A unique lock that is taken in a step of its own, because a cluster can have it on another node than the stream.
 pub(crate) struct LockRequest<'a> {
@@ -53,6 +56,22 @@ impl<'a> LockRequest<'a> {
             ignores_maxmemory: true,
         }
     }
+
+    fn take_command(&self) -> Cmd {
+        let [shared, scoped] = &self.keys;
+        let mut eval = TAKE_LOCK.eval(&[shared, scoped]);
+        eval.arg(self.value).arg(millis(self.lasts)).arg(u8::from(self.ignores_maxmemory));
+        eval
+    }
+
+    /// Reads the reply to that command.
+    fn taken(&self, reply: Reply) -> Result<Option<TakenLock>, CallError> {
+        let reply: Option<(String, bool)> = decode(reply?)?;
+        let Some((taken_key, was_already_ours)) = reply else { return Ok(None) };
+        let name = taken_key.strip_prefix(LOCK_PREFIX).ok_or_else(malformed)?;
+        let lock = UniqueLock { name: name.to_owned(), value: self.value.to_owned() };
+        Ok(Some(TakenLock { lock, was_free: !was_already_ours }))
+    }
 }
 
 /// The locks of a queue's unique tasks.
@@ -67,16 +86,22 @@ impl LockStore<'_> {
         request: &LockRequest<'_>,
         limit: Duration,
     ) -> Result<Option<TakenLock>, CallError> {
-        let [shared, scoped] = &request.keys;
-        let mut eval = TAKE_LOCK.eval(&[shared, scoped]);
-        eval.arg(request.value).arg(millis(request.lasts)).arg(u8::from(request.ignores_maxmemory));
-        let reply: Option<(String, bool)> =
-            decode(self.session.connection.send_within(limit, shared, &eval)?)?;
+        request.taken(self.session.connection.send_within(limit, &request.keys[0], &request.take_command()))
+    }
 
-        let Some((taken_key, was_already_ours)) = reply else { return Ok(None) };
-        let name = taken_key.strip_prefix(LOCK_PREFIX).ok_or_else(malformed)?;
-        let lock = UniqueLock { name: name.to_owned(), value: request.value.to_owned() };
-        Ok(Some(TakenLock { lock, was_free: !was_already_ours }))
+    /// Like [`take`](Self::take) for up to [`CLUSTER_LOCKS`] locks, in one round trip.
+    pub(super) fn take_each(
+        &mut self,
+        requests: &[LockRequest<'_>],
+        limit: Duration,
+    ) -> Vec<Result<Option<TakenLock>, CallError>> {
+        let calls = requests.iter().map(|request| Request::one(&request.keys[0], &request.take_command()));
+        let replies = self.session.connection.send_each_within(limit, &Vec::from_iter(calls));
+        requests
+            .iter()
+            .zip(replies.into_iter().flatten())
+            .map(|(request, reply)| request.taken(reply))
+            .collect()
     }
 
     /// Takes the lock of a task that is in the stream already. Returns the lock that its message must name, or `None` if
@@ -100,24 +125,17 @@ impl LockStore<'_> {
         self.session.connection.send_within(limit, shared, &unlock)
     }
 
-    /// Extends the locks of tasks that wait for their next attempt, one by one, and passes each failure to `report`.
+    /// Extends the locks of tasks that wait for their next attempt, and passes each failure to `report`.
     ///
-    /// It gives up once a node does not answer. A lock that is not extended expires, and another task can take it: that
-    /// does less harm than a node that delays all others.
+    /// A lock that is not extended expires, and another task can take it: that does less harm than a node that delays all others.
     pub(super) fn extend_for_retries(&mut self, locks: &[&(UniqueLock, Duration)], report: impl Fn(Error)) {
-        for (lock, lasts) in locks {
+        let extend = |(lock, lasts): &&(UniqueLock, Duration)| {
             let key = unique_lock(&lock.name);
-            let mut extend = EXTEND_LOCK.eval(&[&key]);
-            let Err(error) = self.session.send(&key, extend.arg(&lock.value).arg(millis(*lasts))) else {
-                continue;
-            };
-
-            let is_unanswered = error.outcome() != Outcome::Refused;
-            let action = "extend the unique lock of a task that waits for its next attempt";
-            report(Error::call(action, error));
-            if is_unanswered {
-                return;
-            }
+            Request::one(&key, EXTEND_LOCK.eval(&[&key]).arg(&lock.value).arg(millis(*lasts)))
+        };
+        let replies = self.send_each(self.session.call_limit(), locks.iter().map(extend));
+        for error in replies.into_iter().filter_map(Result::err) {
+            report(Error::call("extend the unique lock of a task that waits for its next attempt", error));
         }
     }
 
@@ -190,34 +208,50 @@ impl LockStore<'_> {
         }
     }
 
-    /// Releases the locks that dispatches have asked for. It tries both the shared and the scoped key of each, since either
-    /// may have been taken. Stops at the first failure.
+    /// Releases the locks that dispatches have asked for. Stops at the first failure.
     pub(crate) fn release_requested(&mut self, locks: &[UniqueLock]) -> Result<(), Error> {
-        let Session { store, keys, .. } = self.session;
-        let unlock = |lock: &UniqueLock| {
-            let [shared, scoped] = keys.lock_keys(&lock.name, lock.scope());
-            UNLOCK.eval_with(&[&shared, &scoped], &[&lock.value])
-        };
-
-        for locks in locks.chunks(locks_per_call(store)) {
-            let first_key = unique_lock(&locks[0].name);
-            for reply in self.session.connection.send_in_any_order(&first_key, locks.iter().map(unlock)) {
-                reply.map_err(|error| Error::call("release the locks of unique tasks", error))?;
-            }
+        for locks in locks.chunks(locks_per_call(self.session.store)) {
+            let results = self.release_either_key(locks, self.session.call_limit());
+            Result::<(), _>::from_iter(results)
+                .map_err(|error| Error::call("release the locks of unique tasks", error))?;
         }
         Ok(())
     }
 
-    /// Releases the locks of unique tasks. `locks` must not be empty.
+    /// Releases locks within `limit`. It tries both the shared and the scoped key of each, since either may have been taken.
+    pub(super) fn release_either_key(
+        &mut self,
+        locks: &[impl Borrow<UniqueLock>],
+        limit: Duration,
+    ) -> Confirmations {
+        let keys = self.session.keys;
+        let unlock = |lock: &UniqueLock| {
+            let [shared, scoped] = keys.lock_keys(&lock.name, lock.scope());
+            Request::one(&shared, &UNLOCK.eval_with(&[&shared, &scoped], &[&lock.value]))
+        };
+        confirmations(self.send_each(limit, locks.iter().map(|lock| unlock(lock.borrow()))))
+    }
+
+    /// Releases the locks of unique tasks.
     pub(crate) fn release(&mut self, locks: &[UniqueLock]) -> Confirmations {
-        let commands = locks.iter().map(release_command);
-        confirmations(self.session.connection.send_in_any_order(&unique_lock(&locks[0].name), commands))
+        let unlock = |lock: &UniqueLock| Request::one(&unique_lock(&lock.name), &release_command(lock));
+        confirmations(self.send_each(self.session.call_limit(), locks.iter().map(unlock)))
+    }
+
+    /// Sends requests of one command each in one round trip, and returns their replies.
+    fn send_each(&mut self, limit: Duration, requests: impl Iterator<Item = Request>) -> Vec<Reply> {
+        self.session
+            .connection
+            .send_each_within(limit, &Vec::from_iter(requests))
+            .into_iter()
+            .flatten()
+            .collect()
     }
 }
 
 /// How many locks one call of [`LockStore::release`] can release.
 pub(crate) fn locks_per_call(store: &QueueStore) -> usize {
-    if store.keys.is_cluster { 1 } else { MAX_LOCKS }
+    if store.keys.is_cluster { CLUSTER_LOCKS } else { MAX_LOCKS }
 }
 
 /// Reads a member of the set of ended locks, which has the name and the value as a JSON list.

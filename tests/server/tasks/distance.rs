@@ -105,6 +105,15 @@ const TABLE: &[Row] = &[
         ..ROW
     },
     Row {
+        name: "delayed tasks, each with its own lock",
+        dispatch: |group, count| {
+            let sent = unique().prepare(&group.client).at(UNIX_EPOCH).send_many(0..count);
+            Ok(sent.into_iter().try_for_each(|sent| sent.map(drop))?)
+        },
+        bound: 0.2,
+        ..ROW
+    },
+    Row {
         name: "delayed tasks in each queue",
         dispatch: |group, count| group.spread_delayed(&Task::new("job"), count),
         bound: 0.2,
@@ -151,6 +160,10 @@ const STOP: u64 = 35;
 
 fn limited() -> Task<u32> {
     Task::new("limited").concurrency_by(1, u32::to_string)
+}
+
+fn unique() -> Task<u32> {
+    Task::new("unique").unique_by(HOUR, u32::to_string)
 }
 
 /// A group whose runner is behind a proxy, and whose client is not.
@@ -224,6 +237,7 @@ impl Group {
             .workers(100)
             .election(|elector| elector.ttl(HOUR))
             .task("job", count.clone())
+            .task(unique(), count.clone())
             .task(limited(), count)
             .task(Task::new("retry").retries(1).backoff(|_| Duration::ZERO), count_second_attempt)
             .task("follow", follow)

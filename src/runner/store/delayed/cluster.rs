@@ -10,19 +10,18 @@
 //! term.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use redis::{Cmd, Value, cmd};
 
 use super::DelayedStore;
 use super::moves::{MoveReport, MoveResult, MoveTarget, PlannedMove, moving, source_key, target_key};
 use crate::base::Instant;
-use crate::redis::Outcome;
+use crate::redis::{CallError, Outcome};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::UniqueLock;
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::dispatch::ADD_MOVED;
-use crate::runner::store::locks::LockRequest;
+use crate::runner::store::locks::{CLUSTER_LOCKS, LockRequest, TakenLock};
 use crate::runner::store::reply::{bytes, list, malformed};
 use crate::runner::store::script::id_seed;
 use crate::runner::store::settle::command::is_awaited;
@@ -42,6 +41,29 @@ pub(crate) struct LockReport<'a> {
     named: BTreeMap<usize, UniqueLock>,
     /// Why the first lock was refused.
     error: Option<Error>,
+}
+
+impl<'a> LockReport<'a> {
+    /// Notes what has come of taking the lock of the entry at this position.
+    fn note(&mut self, position: usize, lock: &'a UniqueLock, result: Result<Option<TakenLock>, CallError>) {
+        match result {
+            Ok(Some(taken)) => {
+                // A lock that was not free is from an earlier attempt, which may have added the task. So it is left
+                // out of those that are released after a failure.
+                if taken.was_free {
+                    self.taken.push(lock);
+                }
+                // A lock has two possible keys, and the message must name the one that was taken.
+                self.named.insert(position, taken.lock);
+                self.results[position] = MoveResult::Moved;
+            }
+            Ok(None) => self.results[position] = MoveResult::Duplicate,
+            Err(error) => {
+                let action = "take the unique lock of a delayed task (this is tried again)";
+                self.error.get_or_insert_with(|| Error::call(action, error));
+            }
+        }
+    }
 }
 
 /// The entries that were added to their target.
@@ -89,48 +111,38 @@ impl DelayedStore<'_> {
     }
 
     /// Takes the locks that entries need. An entry's result is `Moved` if it may be added now, `Duplicate` if another task
-    /// holds its lock, and `Refused` if the call failed, so that it stays in its set. If a node does not answer, all later
-    /// entries that need a lock stay, too, since each call might take as long.
+    /// holds its lock, and `Refused` if the call failed, so that it stays in its set. If a node does not answer, the
+    /// entries of later round trips stay, too, since each might take as long.
     pub(crate) fn take_locks<'a>(
         &mut self,
         fence: &ChoreFence<'_>,
         moves: &'a [PlannedMove],
     ) -> Result<LockReport<'a>, ChoreError> {
-        let mut report = LockReport::default();
-        let mut is_unanswered = false;
+        let mut report =
+            LockReport { results: vec![MoveResult::Moved; moves.len()], ..LockReport::default() };
+        let needed = Vec::from_iter(
+            moves.iter().enumerate().filter_map(|(position, planned)| Some((position, planned.lock()?))),
+        );
+        for (position, _) in &needed {
+            report.results[*position] = MoveResult::Refused;
+        }
 
-        for (position, planned) in moves.iter().enumerate() {
-            let Some((lock, lasts)) = planned.lock() else {
-                report.results.push(MoveResult::Moved);
-                continue;
-            };
-            if is_unanswered {
-                report.results.push(MoveResult::Refused);
-                continue;
-            }
-
+        let keys = self.session.keys;
+        for part in needed.chunks(CLUSTER_LOCKS) {
             let limit = fence.unfenced_limit(&self.session)?;
-            let request = LockRequest::for_stored_task(self.session.keys, lock, *lasts);
-            let result = match self.session.locks().take(&request, limit) {
-                Ok(Some(taken)) => {
-                    // A lock that was not free is from an earlier attempt, which may have added the task. So it is left
-                    // out of those that are released after a failure.
-                    if taken.was_free {
-                        report.taken.push(lock);
-                    }
-                    // A lock has two possible keys, and the message must name the one that was taken.
-                    report.named.insert(position, taken.lock);
-                    MoveResult::Moved
-                }
-                Ok(None) => MoveResult::Duplicate,
-                Err(error) => {
-                    is_unanswered = error.outcome() != Outcome::Refused;
-                    let action = "take the unique lock of a delayed task (this is tried again)";
-                    report.error.get_or_insert_with(|| Error::call(action, error));
-                    MoveResult::Refused
-                }
-            };
-            report.results.push(result);
+            let requests =
+                part.iter().map(|(_, (lock, lasts))| LockRequest::for_stored_task(keys, lock, *lasts));
+            let results = self.session.locks().take_each(&Vec::from_iter(requests), limit);
+            let is_unanswered = results
+                .iter()
+                .any(|result| result.as_ref().is_err_and(|error| error.outcome() != Outcome::Refused));
+
+            for (&(position, (lock, _)), result) in part.iter().zip(results) {
+                report.note(position, lock, result);
+            }
+            if is_unanswered {
+                break;
+            }
         }
         Ok(report)
     }
@@ -139,14 +151,12 @@ impl DelayedStore<'_> {
     /// locks. It recognises those that are not released, or they expire.
     pub(crate) fn release_locks(&mut self, fence: &ChoreFence<'_>, locks: &[&UniqueLock]) {
         let end = Instant::now() + self.session.call_limit();
-        for lock in locks {
-            let limit = end.saturating_duration_since(Instant::now()).min(fence.remaining());
+        for part in locks.chunks(CLUSTER_LOCKS) {
+            let limit = end.time_left().min(fence.remaining());
             if limit.is_zero() {
                 return;
             }
-            // How long the lock lasts does not matter for releasing it.
-            let request = LockRequest::for_stored_task(self.session.keys, lock, Duration::ZERO);
-            self.session.locks().undo_take(&request, limit).ok();
+            self.session.locks().release_either_key(part, limit).for_each(drop);
         }
     }
 
