@@ -69,6 +69,7 @@ pub(crate) use fence::{ChoreError, ChoreFence};
 pub(crate) use fetch::pending::{
     Claim, ClaimRoom, Claimant, ClaimedEntry, HeartbeatRequest, Holding, MAX_IDS, WithCancelled,
 };
+pub(crate) use fetch::prepare::{Preparation, prepare_fetched};
 pub(crate) use fetch::read_new::{NewEntries, QueueRead, ReadRequest, read_new};
 pub(crate) use fetch::sizer::BatchSizer;
 pub(crate) use inspect::index::SweepCursor;

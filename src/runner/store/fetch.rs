@@ -4,6 +4,7 @@ mod join;
 mod missing_group;
 pub(super) mod pause;
 pub(super) mod pending;
+pub(super) mod prepare;
 pub(super) mod read_new;
 pub(super) mod sizer;
 

@@ -29,7 +29,6 @@ const RECLAIM: Script = script!("fetch/reclaim");
 const END_SEARCH: Script = script!("fetch/end_search");
 const READ_CLAIMED: Script = script!("fetch/read_claimed");
 const COUNT_DELIVERY: Script = script!("fetch/count_delivery");
-const UNCOUNT_DELIVERIES: Script = script!("fetch/uncount_deliveries");
 const HEARTBEAT: Script = script!("fetch/heartbeat");
 const SERVER_ID: Script = script!("fetch/server_id");
 const RETURN_ENTRIES: Script = script!("fetch/return_entries");
@@ -254,18 +253,7 @@ impl PendingStore<'_> {
         })
     }
 
-    /// Sets the delivery count of these entries from 1 back to 0, which marks their tasks as not started. The consumer
-    /// keeps them.
-    pub(crate) fn uncount_deliveries(&mut self, consumer: &str, ids: &[&str]) -> Result<(), CallError> {
-        for ids in ids.chunks(MAX_IDS) {
-            let mut eval = UNCOUNT_DELIVERIES
-                .eval_with(&[&self.session.keys.stream], &[&*self.session.keys.group, consumer]);
-            self.session.send(&self.session.keys.stream, eval.arg(ids))?;
-        }
-        Ok(())
-    }
-
-    /// Sets an entry's delivery count to `delivery`, if a claim or [`uncount_deliveries`](Self::uncount_deliveries) has left
+    /// Sets an entry's delivery count to `delivery`, if a claim or [preparing it](super::prepare) has left
     /// it one short. Returns whether the consumer still holds the entry.
     pub(crate) fn count_delivery(
         &mut self,

@@ -17,13 +17,13 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Entry, RetryLimits};
 use crate::runner::shared::fetched::{Confirmation, EntryBatch};
 use crate::runner::store::{
-    BatchSizer, BoundedConnection, Claim, ClaimRoom, Claimant, ClaimedEntry, MAX_IDS, Moved, StoredRetry,
-    WithCancelled, may_lack_group, on_one_server,
+    BatchSizer, BoundedConnection, Claim, ClaimRoom, Claimant, ClaimedEntry, MAX_IDS, Moved, Preparation,
+    StoredRetry, WithCancelled, may_lack_group, on_one_server, prepare_fetched,
 };
 use crate::runner::worker::holding::{Delivery, hold};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
-use crate::runner::worker::running::expiry::uncount_expiring;
+use crate::runner::worker::running::expiry::expiring_ids;
 use crate::runner::worker::running::handler::Handler;
 
 /// Claims the entries of one queue for one thread.
@@ -245,8 +245,13 @@ impl<'a> Claimer<'a> {
             return None;
         }
 
-        // This resets the delivery count of tasks that can expire. Otherwise they would seem to have started after a crash.
-        uncount_expiring(queue, connection, consumer, &delivery.entries);
+        // The claim has brought the cancellations.
+        let expiring = expiring_ids(&delivery.entries);
+        prepare_fetched(
+            connection,
+            consumer,
+            &[Preparation { store: &queue.store, expiring, needs_cancellations: false }],
+        );
         hold(instance, queue, consumer, delivery, cancelled)
     }
 

@@ -3,7 +3,6 @@
 //! A queue is *usable* if it may be read now. An *interruption* is a replaced connection or a lost reply, after which a recovery
 //! is due.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,13 +14,14 @@ use crate::runner::error::Error;
 use crate::runner::model::{Entry, Turn};
 use crate::runner::shared::fetched::Confirmation;
 use crate::runner::store::{
-    BoundedConnection, ClaimRoom, NewEntries, QueueRead, ReadRequest, may_lack_group, on_one_server, read_new,
+    BoundedConnection, ClaimRoom, NewEntries, Preparation, QueueRead, ReadRequest, may_lack_group,
+    on_one_server, prepare_fetched, read_new,
 };
 use crate::runner::worker::holding::returns::{is_recovery_due, recover};
 use crate::runner::worker::holding::{Delivery, hold};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
-use crate::runner::worker::running::expiry::{can_expire, uncount_expiring};
+use crate::runner::worker::running::expiry::expiring_ids;
 
 /// How soon a sleeping thread notices that a queue was resumed or may be tried again.
 pub(super) const SHORT_SLEEP: Duration = Duration::from_millis(50);
@@ -67,8 +67,6 @@ struct ArrivedEntries<'a> {
     queue: &'a QueueState,
     found: NewEntries,
     confirmation: Confirmation,
-    /// The ids of the queue's cancelled tasks and batches, if they were needed.
-    cancelled: HashSet<String>,
 }
 
 impl<'a> Reader<'a> {
@@ -231,7 +229,6 @@ impl<'a> Reader<'a> {
                     queue: sources[index].queue,
                     found,
                     confirmation,
-                    cancelled: HashSet::new(),
                 };
                 Ok(Vec::from_iter(found.into_iter().zip(confirmations).zip(indices).map(arrival)))
             });
@@ -262,42 +259,21 @@ impl<'a> Reader<'a> {
         }
 
         arrivals.retain(|arrival| !arrival.found.entries.is_empty());
-        self.prepare_entries(&mut arrivals);
-        for ArrivedEntries { queue, found, confirmation, cancelled, .. } in arrivals {
-            hold(
-                self.instance,
-                queue,
-                &self.consumer,
-                Delivery { entries: found.entries, confirmation },
-                &cancelled,
-            );
+        let preparations =
+            Vec::from_iter(arrivals.iter().map(|ArrivedEntries { queue, found, .. }| Preparation {
+                store: &queue.store,
+                expiring: expiring_ids(&found.entries),
+                needs_cancellations: found.entries.iter().any(|entry| entry.tag().batch.is_some()),
+            }));
+        let cancelled = prepare_fetched(&mut self.connection, &self.consumer, &preparations);
+
+        for (ArrivedEntries { queue, found, confirmation, .. }, cancelled) in
+            arrivals.into_iter().zip(cancelled)
+        {
+            let delivery = Delivery { entries: found.entries, confirmation };
+            hold(self.instance, queue, &self.consumer, delivery, &cancelled);
         }
         outcomes
-    }
-
-    /// Makes the calls that some entries need before a worker gets them. Plain tasks need none.
-    fn prepare_entries(&mut self, arrivals: &mut [ArrivedEntries<'_>]) {
-        let is_member = |entry: &Entry| entry.tag().batch.is_some();
-        let needs_call = |entry: &Entry| is_member(entry) || can_expire(entry);
-        let special = Vec::from_iter(
-            arrivals.iter_mut().filter(|arrival| arrival.found.entries.iter().any(needs_call)),
-        );
-
-        let consumer = &self.consumer;
-        let cancelled =
-            self.connection.call_each(&special, |ArrivedEntries { queue, found, .. }, connection| {
-                // Cancelling a user's batch leaves its members in the stream, so they must be stopped here. If this read fails, the
-                // first heartbeat repeats it.
-                let has_members = found.entries.iter().any(is_member);
-                let cancelled =
-                    has_members.then(|| queue.store.session(connection).cancellations().read_ids());
-                // A task with a deadline to start must look unstarted on the server until a worker takes it.
-                uncount_expiring(queue, connection, consumer, &found.entries);
-                cancelled.and_then(Result::ok).unwrap_or_default()
-            });
-        for (arrival, cancelled) in special.into_iter().zip(cancelled) {
-            arrival.cancelled = cancelled;
-        }
     }
 
     /// Handles a failed read of `count` entries from one queue: creates the consumer group if it may be missing, and

@@ -6,11 +6,10 @@
 use std::time::SystemTime;
 
 use super::held_task::HeldTask;
-use crate::base::{log, unix_ms};
+use crate::base::unix_ms;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, TaskMessage};
-use crate::runner::store::{BoundedConnection, RunUpdate};
-use crate::runner::worker::instance::queue::QueueState;
+use crate::runner::store::RunUpdate;
 
 /// What its deadline means for a fetched task.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -54,27 +53,12 @@ pub(super) fn check_expiry(task: &HeldTask<'_>, deadline: u64) -> Result<Expiry,
     }
 }
 
-/// Whether this is the first delivery of a task that has a deadline to start, and has never run.
-pub(crate) fn can_expire(entry: &Entry) -> bool {
-    entry.deliveries == 1 && entry.message().is_some_and(TaskMessage::has_expiry) && !entry.has_run()
-}
-
-/// Resets the server's count of deliveries for new tasks that can expire. After a crash, the count then shows that they never
-/// started. A worker counts the delivery again when it takes the task.
-///
-/// Call it before any worker gets these entries.
-pub(crate) fn uncount_expiring(
-    queue: &QueueState,
-    connection: &mut BoundedConnection,
-    consumer: &str,
-    entries: &[Entry],
-) {
-    let ids = Vec::from_iter(entries.iter().filter(|entry| can_expire(entry)).map(|entry| &*entry.id));
-
-    if let Err(error) = queue.store.session(connection).pending().uncount_deliveries(consumer, &ids) {
-        // This matters only after a crash: a late task then fails permanently instead of expiring, since it may have started.
-        log::debug!("could not mark expiring tasks in queue {:?} as unstarted: {error}", queue.store.name);
-    }
+/// The ids of the entries that are delivered for the first time, and whose tasks have a deadline to start and have never run.
+pub(crate) fn expiring_ids(entries: &[Entry]) -> Vec<&str> {
+    let can_expire = |entry: &&Entry| {
+        entry.deliveries == 1 && entry.message().is_some_and(TaskMessage::has_expiry) && !entry.has_run()
+    };
+    entries.iter().filter(can_expire).map(|entry| &*entry.id).collect()
 }
 
 /// Records on the server that a task with a deadline has started.
