@@ -180,11 +180,13 @@ impl GroupReading {
         session: &mut Session<'_>,
         queues: &[QueueStore],
     ) -> Vec<Result<QueueReading, Error>> {
-        use LoadPart::{Averages, Backlog, Limits, Pause};
+        use LoadPart::{Averages, Backlog, Limits, Pause, Resume};
         // With one queue, the group's average is better: it includes Go instances.
         let details: &[_] = match (self.purpose, self.registry.has_several_queues()) {
-            (Purpose::Measurement, true) => return session.stats().read_parts(queues, &[Backlog, Averages]),
-            (Purpose::Measurement, false) => return session.stats().read_parts(queues, &[Backlog]),
+            (Purpose::Measurement, true) => {
+                return session.stats().read_parts(queues, &[Backlog, Resume, Averages]);
+            }
+            (Purpose::Measurement, false) => return session.stats().read_parts(queues, &[Backlog, Resume]),
             (Purpose::Policy, _) => &[Pause],
             (Purpose::Autoscale, true) => &[Pause, Limits, Averages],
             (Purpose::Autoscale, false) => &[Pause, Limits],

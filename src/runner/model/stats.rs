@@ -35,7 +35,7 @@ pub struct Stats {
     pub waiting: u64,
     /// How long the oldest of the `waiting` tasks has been in the queue.
     pub longest_wait: Option<Duration>,
-    /// Like `longest_wait`, but counted from when a task was handed back. A long task that a deploy interrupts is old at once.
+    /// Like `longest_wait`, but counted from when a task was handed back, or a pause has ended. A long task that a deploy interrupts is old at once.
     pub(crate) unattended: Option<Duration>,
     /// How many of the pending tasks wait for an instance that knows them.
     pub unhandled: u64,
@@ -86,7 +86,8 @@ pub struct Stats {
     /// - If other queues occupy all its workers, half an average run of the quickest of them. That is too high if many
     ///   workers began their tasks at different times. On a cluster, `Client::stats` counts it for an empty queue only while
     ///   the instances report that no task has started for a second.
-    /// - The age of the oldest waiting task. If the queue has never had a worker, this counts only once it exceeds a minute.
+    /// - The age of the oldest waiting task, counted from the end of the last pause at the earliest. If the queue has never had a
+    ///   worker, this counts only once it exceeds a minute.
     /// - How long all its workers have been busy without starting a task from any queue. Instances report this every
     ///   2 to 4 s, or every 10 s on a cluster.
     ///

@@ -34,6 +34,7 @@ use crate::runner::model::{QueueLoad, Stats, due_time};
 
 const LAST_DEAD_LETTER: Script = script!("stats/last_dead_letter");
 const PAUSED_SINCE: Script = script!("stats/paused_since");
+const SINCE_RESUME: Script = script!("stats/since_resume");
 const QUEUE_AVERAGE: Script = script!("stats/queue_average");
 const NEXT_DUE: Script = script!("stats/next_due");
 
@@ -116,7 +117,8 @@ impl StatsStore<'_> {
         let replies = self.send_reads(&stats_reads(store, registry))?;
         let mut replies = StatsReplies::new(replies).ok_or_else(failed)?;
         let backlog_reply = mem::take(&mut replies.stream[0]);
-        let backlog = self.complete_backlog(backlog_reply)?;
+        let mut backlog = self.complete_backlog(backlog_reply)?;
+        backlog.note_resume(&replies.stream[1]);
         parse(store, registry, &backlog, replies, leader).ok_or_else(failed)
     }
 
@@ -187,7 +189,7 @@ struct KeyReads {
 
 /// The replies to [`stats_reads`], in its order.
 struct StatsReplies {
-    /// The backlog, and perhaps the queue's own [`Averages`].
+    /// The backlog, the time since the last pause, and perhaps the queue's own [`Averages`].
     stream: Vec<Value>,
     /// What waits outside the stream: the number of retries, the hash of limits, and the length of the outbox.
     waiting: Vec<Value>,
@@ -229,7 +231,7 @@ fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
     // have default options. So that is assumed only if the registered options, if any, say so too.
     let delete_on_ack =
         store.options.delete_on_ack && registry.get(&store.name).is_none_or(|queue| queue.delete_on_ack);
-    let mut of_stream = vec![backlog_command(keys, delete_on_ack)];
+    let mut of_stream = vec![backlog_command(keys, delete_on_ack), SINCE_RESUME.eval(&[&keys.history()])];
     // With one queue, the group's average is better: it includes Go instances.
     if registry.has_several_queues() {
         of_stream.push(QUEUE_AVERAGE.eval(&[&keys.history()]));
@@ -285,7 +287,7 @@ fn parse(
     // The average run time is the queue's own if that was read. Otherwise it is the group's, over the last measurement and
     // all runs since.
     let timings = StoredTimings::parse(&store.keys, metrics)?;
-    let own = stream.get(1).and_then(Averages::parse);
+    let own = stream.get(2).and_then(Averages::parse);
     let average = own.map_or_else(|| timings.average(), |own| own.usual);
     let recent_average = own.map_or(average, |own| own.recent);
 
@@ -299,7 +301,7 @@ fn parse(
     let never_delivered_wait = backlog.oldest_new;
     // The longest time for which an entry has been without an instance. `None` sorts lowest, so `max` ignores a missing
     // wait.
-    let unattended = handed_back_wait.max(never_delivered_wait);
+    let unattended = handed_back_wait.max(never_delivered_wait).map(|wait| backlog.without_pause(wait));
 
     let stats = Stats {
         queue: store.name.to_string(),

@@ -82,6 +82,26 @@ fn running_tasks_cause_no_wait_while_a_worker_is_free() {
 }
 
 #[test]
+fn the_time_of_a_pause_is_no_part_of_the_wait_after_it() {
+    let group = Group::start(|builder| builder);
+    let inspector = group.runner.client().inspector();
+    inspector.pause("queue").expect("a reply");
+    // These ids are decades old.
+    for number in 0..40 {
+        group.server.command(&[
+            "XADD",
+            "g:queue",
+            &format!("1-{number}"),
+            "payload",
+            r#"{"task_name":"job"}"#,
+        ]);
+    }
+    inspector.resume("queue").expect("a reply");
+    // There are two tasks for each worker.
+    group.predicts(120);
+}
+
+#[test]
 fn tasks_without_a_handler_cause_no_wait() {
     let group = Group::start(|builder| builder.declare(taskrunner::runner::Task::<()>::new("unknown")));
     assert!(group.runner.client().dispatch_many("unknown", [(); 100]).iter().all(Result::is_ok));

@@ -7,6 +7,7 @@ use crate::runner::error::Error;
 use crate::runner::store::{Script, Session, script};
 
 const PAUSE: Script = script!("fetch/pause");
+const NOTE_RESUME: Script = script!("stats/note_resume");
 
 impl ConsumerGroupStore<'_> {
     /// Pauses or resumes the queue, and notifies the instances. Returns whether that changed anything.
@@ -19,7 +20,14 @@ impl ConsumerGroupStore<'_> {
             .session
             .send(&key, &PAUSE.eval_with(&[&key], &[verb, &keys.pause_channel()]))
             .map_err(|error| Error::call(format!("{verb} queue {:?}", store.name), error))?;
-        Ok(reply == Value::Int(1))
+        let has_changed = reply == Value::Int(1);
+
+        if has_changed && !is_paused {
+            let history = keys.history();
+            // Without this note, the pause only counts as a part of the predicted wait.
+            self.session.send(&history, &NOTE_RESUME.eval(&[&history])).ok();
+        }
+        Ok(has_changed)
     }
 
     pub(crate) fn is_paused(&mut self) -> Result<bool, Error> {

@@ -45,6 +45,8 @@ pub(crate) struct Backlog {
     oldest_idle: Option<Duration>,
     /// Each consumer that has pending entries, with their number.
     holders: Vec<(String, u64)>,
+    /// How long ago the queue's last pause has ended, if that was read.
+    since_resume: Option<Duration>,
 }
 
 /// How long a new queue may wait for its first instance before that counts as a delay.
@@ -56,6 +58,16 @@ impl Backlog {
     /// How many entries an instance runs or has prefetched.
     pub(crate) fn running(&self) -> u64 {
         self.fetched.saturating_sub(self.unhandled)
+    }
+
+    /// Takes the reply of `since_resume.lua`.
+    pub(super) fn note_resume(&mut self, reply: &Value) {
+        self.since_resume = unsigned(reply).map(Duration::from_millis);
+    }
+
+    /// The part of a wait that lies after the queue's last pause. Only that says anything about its workers.
+    pub(super) fn without_pause(&self, wait: Duration) -> Duration {
+        wait.min(self.since_resume.unwrap_or(wait))
     }
 
     /// How many entries are with instances that have no record. Zero if the oldest pending entry looks abandoned.
@@ -90,7 +102,7 @@ impl Backlog {
             running: self.running(),
             held_by_go: self.held_by_go(&store.keys.group, instances),
             average,
-            waited: waited.unwrap_or_default(),
+            waited: self.without_pause(waited.unwrap_or_default()),
             stalled: InstanceCount::of(store, instances).stalled,
             pools: serving.map(|instance| (instance.id.clone(), instance.workers)).collect(),
             share: registry.share(&store.name),
@@ -134,6 +146,7 @@ pub(super) fn parse_backlog(reply: Value) -> Option<Backlog> {
             .get(13)
             .and_then(|holders| redis::from_redis_value_ref(holders).ok())
             .unwrap_or_default(),
+        since_resume: None,
     })
 }
 

@@ -13,6 +13,7 @@
 //! - `streaks:<name>`: While the task fails or expires: the time in Unix s, and JSON with the streaks of its `runs`,
 //!   its `starts` and its coalescing `keys`.
 //! - `keyless:<name>`: When an instance last failed to read such a task's coalescing key, in Unix s; see `coalesce.rs`.
+//! - `resumed`: When the last pause has ended, in Unix ms.
 //! - `running:<host>`: The time, and a JSON list of the runs that have lasted a second.
 
 use std::collections::HashMap;

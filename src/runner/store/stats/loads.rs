@@ -5,7 +5,7 @@ use std::time::Duration;
 use redis::{Cmd, Value, cmd};
 
 use super::backlog::{Backlog, backlog_command, parse_backlog};
-use super::{QUEUE_AVERAGE, StatsStore, not_measured};
+use super::{QUEUE_AVERAGE, SINCE_RESUME, StatsStore, not_measured};
 use crate::redis::Reply;
 use crate::runner::error::Error;
 use crate::runner::model::LimitInfo;
@@ -22,6 +22,8 @@ pub(crate) enum LoadPart {
     Backlog,
     /// The backlog without the wait of a coalescing key, which would take another call.
     Counts,
+    /// The end of the last pause. It must follow the backlog.
+    Resume,
     Pause,
     Averages,
     Limits,
@@ -104,6 +106,7 @@ impl StatsStore<'_> {
             match part {
                 LoadPart::Backlog => reading.backlog = self.complete_backlog(value)?,
                 LoadPart::Counts => reading.backlog = parse_backlog(value).ok_or_else(invalid)?,
+                LoadPart::Resume => reading.backlog.note_resume(&value),
                 LoadPart::Pause => reading.is_paused = value == Value::Int(1),
                 LoadPart::Averages => reading.averages = Averages::parse(&value),
                 LoadPart::Limits => reading.limits = parse_limits(value).ok_or_else(invalid)?.in_force,
@@ -118,7 +121,7 @@ impl LoadPart {
         match self {
             Self::Backlog | Self::Counts => queue.keys.stream.clone(),
             Self::Pause => queue.keys.paused(),
-            Self::Averages => queue.keys.history(),
+            Self::Averages | Self::Resume => queue.keys.history(),
             Self::Limits => queue.keys.limits(),
         }
     }
@@ -127,6 +130,7 @@ impl LoadPart {
         let key = self.key(queue);
         match self {
             Self::Backlog | Self::Counts => backlog_command(&queue.keys, queue.options.delete_on_ack),
+            Self::Resume => SINCE_RESUME.eval(&[&key]),
             Self::Pause => cmd("EXISTS").arg(key).take(),
             Self::Averages => QUEUE_AVERAGE.eval(&[&key]),
             Self::Limits => cmd("HGETALL").arg(key).take(),
