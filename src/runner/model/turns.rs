@@ -29,6 +29,8 @@ pub(crate) struct FetchDemand {
     pub(crate) ready: Vec<usize>,
     /// Those that may be read now, but were empty at their last read.
     pub(crate) empty: Vec<usize>,
+    /// Those that [expect](super::ExpectedTasks) a task, and so keep their place in the order.
+    pub(crate) expecting: Vec<usize>,
     /// How many entries the queue with the highest weight may give.
     pub(crate) longest_turn: u32,
     /// How many entries the instance would now hold at most.
@@ -49,12 +51,21 @@ impl Turns {
         Self { positions: vec![0; weights.len()], weights, is_strict }
     }
 
-    /// Chooses which of these queues starts a task, and charges it for that.
-    pub(crate) fn start(&mut self, startable: impl Iterator<Item = Startable>) -> Option<usize> {
+    /// Chooses which of these queues starts a task.
+    pub(crate) fn next(&self, startable: impl Iterator<Item = Startable>) -> Option<usize> {
         let rank = |it: &Startable| (Reverse(it.has_waited_long && !self.is_strict), self.rank(it.queue, 0));
-        let queue = startable.min_by_key(rank)?.queue;
+        Some(startable.min_by_key(rank)?.queue)
+    }
+
+    /// Moves a queue forward for a task that it starts.
+    pub(crate) fn charge(&mut self, queue: usize) {
         self.positions[queue] += self.stride(queue);
-        Some(queue)
+    }
+
+    /// Both of those.
+    #[cfg(test)]
+    pub(crate) fn start(&mut self, startable: impl Iterator<Item = Startable>) -> Option<usize> {
+        self.next(startable).inspect(|&queue| self.charge(queue))
     }
 
     /// Orders the queues by when their next unfetched task is due. `at_hand` has each queue's number of fetched tasks that
@@ -63,7 +74,8 @@ impl Turns {
     /// A worker starts whatever is at hand. So a queue gives only what its weight allows beside the highest of the ready ones.
     pub(crate) fn plan_fetch(&mut self, demand: &FetchDemand, at_hand: &[usize]) -> Vec<Turn> {
         let with_tasks_at_hand = (0..at_hand.len()).filter(|&queue| at_hand[queue] > 0);
-        self.level(&Vec::from_iter(with_tasks_at_hand.chain(demand.ready.iter().copied())), demand.most_held);
+        let with_tasks_to_come = demand.ready.iter().chain(&demand.expecting).copied();
+        self.level(&Vec::from_iter(with_tasks_at_hand.chain(with_tasks_to_come)), demand.most_held);
 
         let ready = demand.ready.iter().map(|&queue| (queue, true));
         let mut order = Vec::from_iter(ready.chain(demand.empty.iter().map(|&queue| (queue, false))));
@@ -79,6 +91,11 @@ impl Turns {
             most: self.part_of(demand.longest_turn.into(), queue, highest) as u32,
         };
         order.into_iter().map(turn).collect()
+    }
+
+    /// Whether the next task of this queue is due before that of the other.
+    pub(crate) fn precedes(&self, queue: usize, other: usize) -> bool {
+        self.rank(queue, 0) < self.rank(other, 0)
     }
 
     /// All queues, the one whose task is due first at the front.

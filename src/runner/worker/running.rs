@@ -58,10 +58,10 @@ fn worker(instance: &Arc<Instance>) -> impl FnOnce() + Send + use<> {
 
 /// Processes entries until the pool shrinks or closes.
 fn work(instance: &Arc<Instance>) {
-    let mut last_batch = None;
-    while let Some(TakenEntry { shared, index, busy }) = instance.pool.take(last_batch) {
-        let queue = &instance.queues[shared.queue];
-        let batch = &shared.batch;
+    let mut last_run = None;
+    while let Some(TakenEntry { run, index, busy }) = instance.pool.take(last_run) {
+        let queue = &instance.queues[run.shared.queue];
+        let batch = &run.shared.batch;
 
         // The handler catches the user's panics, so this one is ours. The entry stays pending, to be reclaimed later.
         if let Err(panic) = caught(|| process(instance, queue, batch, index)) {
@@ -76,7 +76,7 @@ fn work(instance: &Arc<Instance>) {
         if queue.cap.is_some() {
             instance.idle_fetchers.capped_task_ended();
         }
-        last_batch = Some(shared);
+        last_run = Some(run);
     }
 }
 

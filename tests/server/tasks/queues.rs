@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
-use harness::{CAP, Proxy, Server, eventually};
+use harness::{CAP, Proxy, Server, eventually, wait_until};
 use taskrunner::runner::{Builder, Client, Context, ErrorKind, Queue, Task, TaskResult, TaskRunner};
 
 use super::QueueFixture;
@@ -148,6 +148,47 @@ fn on_a_distant_cluster_a_backlog_is_fetched_far_enough_ahead_for_the_turns_of_l
         let held = node.command(&["XPENDING", "shop:queue", "shop"]).list()[0].int();
         (held > 120).then_some(()).ok_or(held)
     });
+}
+
+/// All tasks of the backlog end at the same moments, and only when the test says so.
+#[test]
+#[ignore = "slow"]
+fn a_rate_limited_task_keeps_a_worker_beside_a_backlog_of_long_tasks() {
+    const WORKERS: usize = 10;
+    // Each start takes a turn, and the backlog has only had one for each worker.
+    const LIMITED_RUNS: usize = 4;
+    let limited = Task::<()>::new("limited").queue("urgent").rate_limit(10, Duration::from_secs(1));
+
+    let check = |url: &str, builder: Builder| {
+        let (finish, finishes) = unbounded();
+        let (ran, runs) = unbounded();
+        let runner = builder
+            .workers(WORKERS as u32)
+            .task("note", move |_: &Context, _: String| {
+                // The test drops the sender at its end.
+                finishes.recv_timeout(2 * CAP).ok();
+                TaskResult::Ok(())
+            })
+            .task(&limited, move |_: &Context, (): ()| ran.send(()))
+            .start()
+            .expect("it starts");
+        fill(url, "queue", 1000);
+        wait_until(|| runner.activity().busy as usize == WORKERS);
+        assert!(limited.prepare(runner.client()).send_many([(); 100]).iter().all(Result::is_ok));
+
+        // A stall of the machine can cost the limit its worker, and then the next wave gives it back.
+        eventually(CAP, || {
+            std::thread::sleep(Duration::from_millis(200));
+            runs.try_iter().for_each(drop);
+            (0..runner.activity().busy).for_each(|_| finish.send(()).expect("the runner has the receiver"));
+            (0..LIMITED_RUNS).try_for_each(|_| runs.recv_timeout(Duration::from_secs(1)))
+        });
+        drop(finish);
+    };
+    let two_queues =
+        |url: &str, weight| TaskRunner::builder(url, "shop").add_queue(Queue::named("urgent").weight(weight));
+    on_a_server_and_a_cluster(|url| check(url, two_queues(url, 1)));
+    on_a_server_and_a_cluster(|url| check(url, two_queues(url, 2).strict_priority()));
 }
 
 #[test]

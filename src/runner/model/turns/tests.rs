@@ -7,7 +7,13 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 
 fn demand(ready: &[usize], empty: &[usize]) -> FetchDemand {
-    FetchDemand { ready: ready.to_vec(), empty: empty.to_vec(), longest_turn: 60, most_held: 10 }
+    FetchDemand {
+        ready: ready.to_vec(),
+        empty: empty.to_vec(),
+        longest_turn: 60,
+        most_held: 10,
+        expecting: Vec::new(),
+    }
 }
 
 fn in_time(queue: usize) -> Startable {
@@ -147,8 +153,13 @@ impl Model {
         let mut room = self.most_held() - busy - self.at_hand.iter().sum::<usize>();
         if self.in_flight.is_none() && room > 0 {
             let (empty, ready) = (0..self.queues.len()).partition(|&index| self.queues[index].is_known_empty);
-            let demand =
-                FetchDemand { ready, empty, longest_turn: room as u32, most_held: self.most_held() as u64 };
+            let demand = FetchDemand {
+                ready,
+                empty,
+                longest_turn: room as u32,
+                most_held: self.most_held() as u64,
+                expecting: Vec::new(),
+            };
 
             let mut found = Vec::new();
             for turn in self.turns.plan_fetch(&demand, &self.at_hand) {

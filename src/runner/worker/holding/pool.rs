@@ -20,7 +20,7 @@ use std::time::Duration;
 use super::cap::WorkerCap;
 use crate::base::{Instant, locked};
 use crate::runner::error::Error;
-use crate::runner::model::{FetchDemand, Startable, Turn, Turns};
+use crate::runner::model::{ExpectedTasks, FetchDemand, Startable, Turn, Turns};
 use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::shared::wakeups::Wakeup;
 use crate::runner::threads::{GracePeriod, StopSignal, Threads};
@@ -61,6 +61,7 @@ struct PoolState {
     /// For each queue, the batches with entries that no worker has taken.
     lines: Vec<VecDeque<Arc<SharedBatch>>>,
     turns: Turns,
+    expected: ExpectedTasks,
     /// How many workers there should be.
     target: u32,
     /// How many more there should be, to replace workers whose tasks are [overdue](Pool::substitute).
@@ -143,14 +144,17 @@ impl PoolState {
         }
     }
 
-    /// The first batch of the queue whose turn it is.
-    fn next_in_turn(&mut self, now: Instant) -> Option<Arc<SharedBatch>> {
+    /// The first batch of the queue whose turn it is. The last free worker leaves an [expected](ExpectedTasks) task its turn.
+    fn next_in_turn(&mut self, busy: u32, now: Instant) -> Option<Arc<SharedBatch>> {
+        let is_last_free = self.workers > 1 && busy + 1 >= self.workers;
+        let gives_way =
+            |queue| self.expected.delayed_by(queue, now).any(|other| self.turns.precedes(other, queue));
         let fronts = self.lines.iter().filter_map(VecDeque::front).filter(|shared| !shared.is_capped());
-        let startable = fronts.map(|shared| Startable {
-            queue: shared.queue,
-            has_waited_long: shared.added + LONG_WAIT <= now,
+        let startable = fronts.filter(|shared| !(is_last_free && gives_way(shared.queue))).map(|shared| {
+            Startable { queue: shared.queue, has_waited_long: shared.added + LONG_WAIT <= now }
         });
-        let queue = self.turns.start(startable)?;
+        let queue = self.turns.next(startable)?;
+        self.turns.charge(queue);
         self.lines[queue].front().cloned()
     }
 
@@ -165,6 +169,7 @@ impl Pool {
     pub(crate) fn new(weights: Vec<u32>, is_strict: bool) -> Self {
         let state = PoolState {
             lines: vec![VecDeque::new(); weights.len()],
+            expected: ExpectedTasks::new(weights.len()),
             turns: Turns::new(weights, is_strict),
             target: 0,
             substitutes: 0,
@@ -357,11 +362,28 @@ impl Pool {
     }
 
     /// From which queues to fetch, in which order, and how much from each.
-    pub(crate) fn plan_fetch(&self, demand: &FetchDemand) -> Vec<Turn> {
+    pub(crate) fn plan_fetch(&self, demand: &mut FetchDemand) -> Vec<Turn> {
         let mut state = self.lock();
+        demand.expecting.extend(state.expected.queues(Instant::now()));
         let count = |queue| state.startable(queue).map(|shared| shared.left()).sum();
         let at_hand = Vec::from_iter((0..state.lines.len()).map(count));
         state.turns.plan_fetch(demand, &at_hand)
+    }
+
+    /// A rate-limited task of this queue is starting, and its limit allows the next after this time.
+    pub(crate) fn expect_task(&self, queue: usize, time: Duration) {
+        if !self.has_one_queue {
+            self.lock().expected.next_allowed_in(queue, time, Instant::now());
+        }
+    }
+
+    /// The queues for whose expected task a worker stays free. They are worth reading even into a full pool.
+    pub(crate) fn awaited_queues(&self) -> Option<Vec<usize>> {
+        let state = self.lock();
+        let is_awaited =
+            |&queue: &usize| !state.sleeping.is_empty() && state.startable(queue).next().is_none();
+        let queues = Vec::from_iter(state.expected.queues(Instant::now()).filter(is_awaited));
+        (!queues.is_empty()).then_some(queues)
     }
 
     /// Under strict priority, the queues that outrank one of the entries that will start next: the first `target` waiting
@@ -499,9 +521,16 @@ impl Pool {
         let worker = thread::current();
         let id = worker.id();
         state.sleeping.push(worker);
+        let awaits_task_until = state.expected.next_change(Instant::now());
         drop(state);
 
-        thread::park();
+        match awaits_task_until {
+            Some(until) => {
+                self.room.wake();
+                thread::park_timeout(until.time_left());
+            }
+            None => thread::park(),
+        }
 
         // Clearing `waking` lets `wake_worker` wake the next worker. One that woke by itself is still listed in `sleeping`.
         let mut state = self.lock();
@@ -513,17 +542,20 @@ impl Pool {
         state
     }
 
-    /// Waits for the calling worker's next entry. `last` is the batch of its previous one. `None` tells the worker to end,
-    /// because the pool is closed or has surplus workers.
-    pub(crate) fn take(&self, last: Option<Arc<SharedBatch>>) -> Option<TakenEntry<'_>> {
-        // `last` is dropped here, since a batch gets heartbeats for as long as it exists.
-        if let Some(shared) = last
-            && self.has_one_queue
-            && shared.cap.is_none()
-            && self.surplus.load(Ordering::Relaxed) == 0
-            && let Some(index) = shared.take()
-        {
-            return Some(self.begin(shared, index));
+    /// Waits for the calling worker's next entry. `None` tells the worker to end, because the pool is closed or has surplus
+    /// workers.
+    pub(crate) fn take(&self, last: Option<WorkerRun>) -> Option<TakenEntry<'_>> {
+        // The last batch is dropped here, since it gets heartbeats for as long as it exists.
+        let mut last_start = None;
+        if let Some(WorkerRun { shared, started_at }) = last {
+            if self.has_one_queue
+                && shared.cap.is_none()
+                && self.surplus.load(Ordering::Relaxed) == 0
+                && let Some(index) = shared.take()
+            {
+                return Some(self.begin(WorkerRun { shared, started_at }, index));
+            }
+            last_start = Some((shared.queue, started_at));
         }
 
         let mut state = self.lock();
@@ -533,28 +565,33 @@ impl Pool {
                 self.retire_worker(state);
                 return None;
             }
-            let Some(shared) = state.next_in_turn(Instant::now()) else {
+            let now = Instant::now();
+            if let Some((queue, started_at)) = last_start.take() {
+                state.expected.run_ended(queue, now.saturating_duration_since(started_at));
+            }
+            let Some(shared) = state.next_in_turn(self.busy(), now) else {
                 state = self.sleep(state);
                 continue;
             };
             // A worker without the lock may have taken the last entry meanwhile.
             let Some(index) = shared.take() else { continue };
 
-            let taken = self.begin(shared, index);
+            let taken = self.begin(WorkerRun { shared, started_at: now }, index);
             self.wake_next_worker(state);
             return Some(taken);
         }
     }
 
     /// Counts the calling worker as busy with this entry. For a queue with a cap, the caller holds the lock.
-    fn begin(&self, shared: Arc<SharedBatch>, index: usize) -> TakenEntry<'_> {
+    fn begin(&self, run: WorkerRun, index: usize) -> TakenEntry<'_> {
+        let shared = &run.shared;
         if let Some(cap) = &shared.cap {
             cap.add_worker();
         }
         // In this order, so that `idle` never misses the entry.
         self.busy.fetch_add(1, Ordering::SeqCst);
         self.waiting.fetch_sub(1, Ordering::SeqCst);
-        TakenEntry { busy: BusyWorker { pool: self, cap: shared.cap.clone() }, shared, index }
+        TakenEntry { busy: BusyWorker { pool: self, cap: shared.cap.clone() }, run, index }
     }
 
     /// Unlocks the pool. Each worker wakes the next, for as long as there are entries.
@@ -585,10 +622,17 @@ impl Pool {
 
 /// An entry that a worker has taken.
 pub(crate) struct TakenEntry<'a> {
-    pub(crate) shared: Arc<SharedBatch>,
+    pub(crate) run: WorkerRun,
     /// Its index in the batch.
     pub(crate) index: usize,
     pub(crate) busy: BusyWorker<'a>,
+}
+
+/// What a worker tells the pool about its entry when it takes the next.
+pub(crate) struct WorkerRun {
+    pub(crate) shared: Arc<SharedBatch>,
+    /// Only a pool with several queues keeps this up to date.
+    started_at: Instant,
 }
 
 /// Counts a worker that runs a task, in the pool and against its queue's cap.

@@ -65,7 +65,7 @@ impl Fetcher<'_> {
         demand.longest_turn = u32::try_from(throughput.least_room()).unwrap_or(u32::MAX).max(count);
         demand.most_held = throughput.ahead().saturating_add(pool.threads() as u64);
 
-        let plan = pool.plan_fetch(&demand);
+        let plan = pool.plan_fetch(&mut demand);
         if !self.instance.store.reads_queues_together() {
             let is_short =
                 |turn: &&Turn| turn.most < demand.longest_turn && demand.ready.contains(&turn.queue);
@@ -162,16 +162,15 @@ impl Fetcher<'_> {
     }
 
     /// Under strict priority, fetches into a full pool from the queues that outrank those waiting there. The workers may be
-    /// slower than expected, and urgent tasks must not wait behind prefetched ones.
+    /// slower than expected, and urgent tasks must not wait behind prefetched ones. With weights, it reads those for which a
+    /// worker stays free.
     ///
     /// Returns how long the caller may wait for room before it calls again: `Duration::MAX` if nothing can be
     /// overtaken.
     fn overtake_prefetched(&mut self) -> Duration {
         let Instance { pool, queues, settings, .. } = self.instance;
-        if !settings.is_strict {
-            return Duration::MAX;
-        }
-        let Some(overtaking) = pool.overtaking_queues() else { return Duration::MAX };
+        let overtaking = if settings.is_strict { pool.overtaking_queues() } else { pool.awaited_queues() };
+        let Some(overtaking) = overtaking else { return Duration::MAX };
 
         let mut order = Vec::new();
         for index in overtaking {

@@ -90,6 +90,9 @@ fn check_permit(
     // that may be replaced was reclaimed, so `try_charge_later` declines it.
     let may_charge_later = has_permit && matches!(rate_use, RateUse::NoRate | RateUse::Fast);
     if may_charge_later && try_charge_later(task) {
+        if rate_use == RateUse::Fast {
+            task.instance.pool.expect_task(task.queue.index, Duration::ZERO);
+        }
         return LimitCheck::Passed;
     }
 
@@ -182,7 +185,12 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
     }
 
     match admission {
-        Admission::Run => LimitCheck::Passed,
+        Admission::Run => {
+            if let Some(timer) = timer {
+                instance.pool.expect_task(queue.index, timer);
+            }
+            LimitCheck::Passed
+        }
         Admission::Cancelled => {
             // Marks the task as cancelled on this instance too.
             fetched.batch.cancel(&HashSet::from([task.entry().task_id().to_owned()]));

@@ -21,7 +21,7 @@ fn worker(pool: &Arc<Pool>) -> Receiver<Option<usize>> {
     let (pool, (taken, receiver)) = (Arc::clone(pool), bounded(1));
     pool.lock().target += 1;
     pool.lock().workers += 1;
-    thread::spawn(move || taken.send(pool.take(None).map(|taken| taken.shared.queue)));
+    thread::spawn(move || taken.send(pool.take(None).map(|taken| taken.run.shared.queue)));
     receiver
 }
 
@@ -71,8 +71,8 @@ fn a_worker_takes_from_the_queues_in_turn_whichever_has_arrived_first() {
 
     let mut last = None;
     let taken = [(); 8].map(|()| {
-        let TakenEntry { shared, index, .. } = pool.take(last.take()).expect("an entry");
-        (last.insert(shared).queue, index)
+        let TakenEntry { run, index, .. } = pool.take(last.take()).expect("an entry");
+        (last.insert(run).shared.queue, index)
     });
     assert_eq!(taken, [(1, 0), (0, 0), (1, 1), (1, 2), (1, 0), (1, 1), (1, 2), (0, 1)]);
 }
