@@ -44,7 +44,8 @@ pub fn measure(scenarios: &[Scenario], rounds: usize, _scale: f64) -> Result<()>
 fn trial(scenario: Scenario) -> Result<(f64, f64)> {
     let server = Server::start();
     let proxy = scenario.round_trip_ms.map(|ms| start_proxy(&server, ms)).transpose()?;
-    let url = format!("redis://127.0.0.1:{}", proxy.as_ref().map_or(server.port(), |proxy| proxy.address.port()));
+    let port = proxy.as_ref().map_or(server.port(), |proxy| proxy.address.port());
+    let url = format!("redis://127.0.0.1:{port}?ephemeral=true");
     let task = Task::<usize>::new("record").rate_limit(RATE, Duration::from_secs(1));
     let client = Client::builder(&url, "peers").connect()?;
     task.dispatch_many(&client, 0..TASKS).into_iter().try_for_each(|sent| sent.map(drop))?;

@@ -100,7 +100,8 @@ pub fn run(queue: &dyn Queue, scenario: Scenario, sizes: Sizes) -> Result<Figure
     let proxy = scenario.round_trip_ms.map(|ms| start_proxy(&server, ms)).transpose()?;
     let port = proxy.as_ref().map_or(server.port(), |proxy| proxy.address.port());
     let round_trip_ms = proxy::round_trip_ms(port)?;
-    let url = format!("redis://127.0.0.1:{port}");
+    // On a new server, a group would otherwise wait for its first leader, and so would its delayed tasks.
+    let url = format!("redis://127.0.0.1:{port}?ephemeral=true");
 
     let mut tasks = 0;
     let [mut warm_up, mut single, bulk, immediate, delayed] =

@@ -64,7 +64,9 @@ fn main() -> Result<ExitCode> {
             for index in (0..rounds).flat_map(|round| [round % 2, 1 - round % 2]) {
                 let server = Server::start();
                 let proxy = delay.map(|delay| proxy::start(&server, delay));
-                let url = proxy.as_ref().map_or(server.url(), |proxy| format!("redis://{}", proxy.address));
+                let url = proxy
+                    .as_ref()
+                    .map_or(server.url(), |proxy| format!("redis://{}?ephemeral=true", proxy.address));
                 let trial = Trial { server, url, tasks, ledger: Arc::new(Ledger::new(tasks, 0)) };
                 rates[index].push(measure(engines[index], &trial)?);
                 trial.ledger.verify()?;
