@@ -49,6 +49,8 @@ pub(crate) struct Response {
 pub(crate) struct CallRoute {
     /// `None` if that connection is not kept.
     kept: Option<Route>,
+    /// On a cluster, the node of the last attempt.
+    last_node: Option<Address>,
     /// Whether a cluster redirected only a part of the call.
     is_split: bool,
 }

@@ -105,7 +105,7 @@ impl Connection {
         deadline: &Deadline,
     ) -> Result<(), Unconfirmed> {
         let is_unwritten = |reply: &Reply| reply.as_ref().is_err_and(|it| it.outcome() != Outcome::Unknown);
-        let node = response.route.node().cloned();
+        let node = response.route.last_node.clone();
         let Some(server) = node.or_else(|| self.last_server.clone()) else { return Ok(()) };
         if response.replies.iter().all(is_unwritten) {
             return Ok(());

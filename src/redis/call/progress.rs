@@ -157,7 +157,8 @@ impl<'a> Call<'a> {
 
         let is_split = self.pending.len() < self.request.len();
         self.response.is_outdated = attempt.is_outdated;
-        self.response.route = CallRoute { kept: attempt.kept.take(), is_split };
+        let last_node = self.map.as_ref().and_then(|_| attempt.address.clone());
+        self.response.route = CallRoute { kept: attempt.kept.take(), last_node, is_split };
 
         // If no primary was reached, the refusal says more than the failure to connect.
         let last = self.refusal_of_replica.take().filter(|_| attempt.address.is_none()).unwrap_or(attempt);

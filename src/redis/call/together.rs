@@ -14,6 +14,7 @@ use super::request::{Pipeline, Request};
 use crate::base::Instant;
 use crate::base::os::Interest;
 use crate::redis::deadline::Deadline;
+use crate::redis::endpoint::server::Address;
 
 impl Connection {
     /// Executes requests together, and returns a response to each.
@@ -59,6 +60,8 @@ struct SharedCalls<'a> {
 struct Exchange {
     members: Vec<usize>,
     route: Route,
+    /// The server that they have reached.
+    server: Option<Address>,
     joined: Request,
     pending: Vec<usize>,
     sent: Sent,
@@ -86,25 +89,26 @@ impl SharedCalls<'_> {
         if route.node.is_none() {
             self.connection.prefer_connected_node();
         }
-        // Connecting can hang, and must leave the others time for their replies.
+        // Connecting and writing can hang, and must leave the others time for their replies.
         let has_others = !self.unsent.is_empty() || !self.in_flight.is_empty();
-        let may_hang = has_others && !self.connection.is_connected(&route);
-        let deadline = if may_hang { &self.deadline.share(2) } else { self.deadline };
+        let deadline = if has_others { &self.deadline.share(2) } else { self.deadline };
 
         let pipeline = Pipeline { request: &joined, pending: &pending, wait: None };
         let sent = self.connection.send(&route, pipeline, deadline);
-        self.in_flight.push(Exchange { members, route, joined, pending, sent });
+        let server = sent.as_ref().ok().map(|connected| connected.address.clone());
+        if sent.as_ref().is_ok_and(|connected| !connected.is_reused) {
+            self.socket_replaced(server.as_ref());
+        }
+        self.in_flight.push(Exchange { members, route, server, joined, pending, sent });
         true
     }
 
     /// The route of an unsent call whose server has no exchange in flight. Open connections come first.
-    ///
-    /// A call whose node is unknown may reach any of them, and so is never in flight beside others.
     fn next_route(&self) -> Option<Route> {
-        let is_free = |route: &&Route| {
-            let is_elsewhere =
-                |other: &Route| route.node.is_some() && other.node.is_some() && route.node != other.node;
-            self.in_flight.iter().all(|exchange| is_elsewhere(&exchange.route))
+        let is_free = |route: &&Route| match &route.node {
+            Some(node) => self.in_flight.iter().all(|exchange| exchange.server.as_ref() != Some(node)),
+            // Any idle socket will do, whereas a new one might reach a node that is busy.
+            None => self.in_flight.is_empty() || self.connection.is_open(),
         };
         let routes = self.unsent.iter().map(|&index| &self.calls[index].route).filter(is_free);
         routes.min_by_key(|route| (route.node.is_none(), !self.connection.is_connected(route))).cloned()
@@ -113,9 +117,12 @@ impl SharedCalls<'_> {
     /// Receives from the server that answers first, unless a pause ends before that.
     fn wait_and_receive(&mut self) {
         let Some(position) = self.first_to_answer() else { return };
-        let Exchange { members, route, joined, pending, sent } = self.in_flight.swap_remove(position);
+        let Exchange { members, route, server, joined, pending, sent } = self.in_flight.swap_remove(position);
         let pipeline = Pipeline { request: &joined, pending: &pending, wait: None };
         let mut joint_attempt = self.connection.receive(sent, &route, pipeline, self.deadline);
+        if joint_attempt.has_new_user {
+            self.socket_replaced(server.as_ref());
+        }
 
         for index in members {
             let attempt = joint_attempt.take_first(self.calls[index].pipeline().pending.len());
@@ -124,7 +131,6 @@ impl SharedCalls<'_> {
                 None => self.advance(index, attempt),
             }
         }
-        self.forget_closed_route(&Route { node: joint_attempt.address, ..route });
     }
 
     /// Waits until an exchange has a result, and returns its position. After the deadline, each has one.
@@ -164,13 +170,10 @@ impl SharedCalls<'_> {
         }
     }
 
-    /// If the connection to a node was closed, no later one may stand in for it: `WAIT` would not cover the earlier writes.
-    fn forget_closed_route(&mut self, route: &Route) {
-        if route.node.is_none() || self.connection.is_connected(route) {
-            return;
-        }
+    /// A node has a new socket, on which `WAIT` would not cover the writes of the calls that are done.
+    fn socket_replaced(&mut self, node: Option<&Address>) {
         for response in &mut self.responses {
-            response.route.kept.take_if(|kept| kept.node == route.node);
+            response.route.kept.take_if(|kept| kept.node.as_ref() == node);
         }
     }
 }

@@ -14,6 +14,8 @@ use crate::runner::store::QueueStore;
 const FIRST: &str = "{b}";
 const ALSO_FIRST: &str = "{c}";
 const SECOND: &str = "{a}";
+/// Another of the second node, which the connection has not used.
+const UNKNOWN_ON_SECOND: &str = "{d}";
 
 /// Two nodes, and a connection that knows which of them has each tag.
 fn two_nodes() -> ([Server; 2], BoundedConnection) {
@@ -93,4 +95,15 @@ fn a_half_moved_slot_keeps_no_request_from_following_its_redirect() {
     };
     let replies = send_during_fault(&nodes, connection, &requests, ALSO_FIRST, cancel_move);
     assert_eq!(replies, [Some(Value::Int(1)), Some(Value::Int(1))]);
+}
+
+#[test]
+#[ignore = "needs a server"]
+fn a_request_whose_node_is_unknown_does_not_wait_for_a_frozen_one() {
+    let (nodes, connection) = two_nodes();
+    nodes[0].freeze();
+    let requests = [increment(FIRST), increment(SECOND), increment(UNKNOWN_ON_SECOND)];
+
+    let replies = send_during_fault(&nodes, connection, &requests, UNKNOWN_ON_SECOND, || nodes[0].thaw());
+    assert_eq!(replies, [1, 1, 1].map(|count| Some(Value::Int(count))));
 }
