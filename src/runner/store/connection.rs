@@ -444,10 +444,11 @@ impl BoundedConnection {
         loan.connection.guard.only_in = pinned.map(|pinned| (Arc::clone(&pinned.key), pinned.generation));
         let began = Instant::now();
         let responses = send(&mut loan.connection, &deadline);
-        if let Some(stall) = &self.stall
-            && responses.as_ref().iter().any(|response| response.replies.iter().any(Result::is_err))
-        {
-            stall.note_failure(began.elapsed(), self.call_limit, Instant::now());
+        if let Some(stall) = &self.stall {
+            match responses.as_ref().iter().all(|response| response.replies.iter().all(Result::is_ok)) {
+                true => stall.note_success(began.elapsed()),
+                false => stall.note_failure(began.elapsed(), self.call_limit, Instant::now()),
+            }
         }
 
         // Tell the pool whether the server could be reached, and give the connection back.

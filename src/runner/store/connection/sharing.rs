@@ -14,7 +14,7 @@ use crate::base::Instant;
 use crate::redis::{CallError, ErrorClass, Generation, Outcome, Request, Response};
 use crate::runner::threads::StopSignal;
 
-/// The most calls in one round trip. The server may run them all before it turns to another client.
+/// The most calls of any kind in one round trip. The server may run them all before it turns to another client.
 pub(super) const MOST_CALLS: usize = 32;
 /// The most bytes of those calls, including the text of their scripts. Every server accepts a command of this size, so none of
 /// them can make it close the connection on the others.

@@ -5,29 +5,46 @@ use std::time::Duration;
 
 use crate::base::{Instant, locked};
 
-/// For how many call limits a stall lasts.
-const LENGTH: u32 = 8;
+/// For how many call limits a stall lasts. It must end long before an instance's record does.
+const LENGTH: u32 = 2;
 /// The part of its limit that a call gets meanwhile.
 const PART: u32 = 8;
+/// But it gets the time for this many ordinary calls, since it may have to connect and follow redirects.
+const ORDINARY_CALLS: u32 = 16;
 
-/// A *stall* begins when a call fails after half its time limit or more. Other calls probably would too, one after another, so they get
-/// much less time for a while.
+/// A *stall* begins when a call fails after half the call limit or more. Other calls probably would too, one
+/// after another, so they get much less time for a while.
 ///
-/// Only a call with the whole limit can begin one. So a cluster that is merely slow gets its time again afterwards.
+/// A call during a stall does not prolong it. So a cluster that has become slow gets its time again.
 #[derive(Debug, Default)]
-pub(super) struct Stall {
-    until: Mutex<Option<Instant>>,
+pub(super) struct Stall(Mutex<Observed>);
+
+#[derive(Debug, Default)]
+struct Observed {
+    until: Option<Instant>,
+    /// How long the last successful call took.
+    ordinary_call: Duration,
 }
 
 impl Stall {
     /// The time that a call with this limit gets now.
     pub(super) fn limit(&self, limit: Duration, now: Instant) -> Duration {
-        if locked(&self.until).is_some_and(|until| now < until) { limit / PART } else { limit }
+        let observed = locked(&self.0);
+        match observed.until {
+            Some(until) if now < until => {
+                (observed.ordinary_call * ORDINARY_CALLS).clamp(limit / PART, limit)
+            }
+            _ => limit,
+        }
+    }
+
+    pub(super) fn note_success(&self, took: Duration) {
+        locked(&self.0).ordinary_call = took;
     }
 
     /// Notes that a call has just failed after this long.
     pub(super) fn note_failure(&self, took: Duration, call_limit: Duration, now: Instant) {
-        let mut until = locked(&self.until);
+        let until = &mut locked(&self.0).until;
         if took >= call_limit / 2 && until.is_none_or(|until| until <= now) {
             *until = Some(now + call_limit * LENGTH);
         }
@@ -39,6 +56,17 @@ mod tests {
     use super::*;
 
     const LIMIT: Duration = Duration::from_secs(2);
+
+    #[test]
+    fn a_distant_or_slow_cluster_keeps_the_time_that_it_needs() {
+        let limit_after = |ordinary_ms| {
+            let (stall, now) = (Stall::default(), Instant::now());
+            stall.note_success(Duration::from_millis(ordinary_ms));
+            stall.note_failure(LIMIT, LIMIT, now);
+            stall.limit(LIMIT, now).as_millis()
+        };
+        assert_eq!([1, 50, 300].map(limit_after), [250, 800, 2000]);
+    }
 
     #[test]
     fn only_a_slow_failure_shortens_the_calls_and_only_for_a_while() {
