@@ -35,7 +35,8 @@ pub struct Stats {
     pub waiting: u64,
     /// How long the oldest of the `waiting` tasks has been in the queue.
     pub longest_wait: Option<Duration>,
-    /// Like `longest_wait`, but counted from when a task was handed back, or a pause has ended. A long task that a deploy interrupts is old at once.
+    /// Like `longest_wait`, but counted from when a task was handed back, or a pause has ended. A long task that
+    /// a deploy interrupts is old at once.
     pub(crate) unattended: Option<Duration>,
     /// How many of the pending tasks wait for an instance that knows them.
     pub unhandled: u64,

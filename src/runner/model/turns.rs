@@ -29,7 +29,7 @@ pub(crate) struct FetchDemand {
     pub(crate) ready: Vec<usize>,
     /// Those that may be read now, but were empty at their last read.
     pub(crate) empty: Vec<usize>,
-    /// Those that [expect](super::ExpectedTasks) a task, and so keep their place in the order.
+    /// Those that expect the next task of a rate limit, and so keep their place in the order.
     pub(crate) expecting: Vec<usize>,
     /// How many entries the queue with the highest weight may give.
     pub(crate) longest_turn: u32,
@@ -62,7 +62,7 @@ impl Turns {
         self.positions[queue] += self.stride(queue);
     }
 
-    /// Both of those.
+    /// Chooses a queue and charges it, as a worker does.
     #[cfg(test)]
     pub(crate) fn start(&mut self, startable: impl Iterator<Item = Startable>) -> Option<usize> {
         self.next(startable).inspect(|&queue| self.charge(queue))

@@ -125,16 +125,17 @@ impl LockStore<'_> {
         self.session.connection.send_within(limit, shared, &unlock)
     }
 
-    /// Extends the locks of tasks that wait for their next attempt, and passes each failure to `report`.
+    /// Extends the locks of tasks that wait for their next attempt, and passes the first failure to `report`.
     ///
     /// A lock that is not extended expires, and another task can take it: that does less harm than a node that delays all others.
     pub(super) fn extend_for_retries(&mut self, locks: &[&(UniqueLock, Duration)], report: impl Fn(Error)) {
         let extend = |(lock, lasts): &&(UniqueLock, Duration)| {
             let key = unique_lock(&lock.name);
-            Request::one(&key, EXTEND_LOCK.eval(&[&key]).arg(&lock.value).arg(millis(*lasts)))
+            let command = EXTEND_LOCK.eval(&[&key]).arg(&lock.value).arg(millis(*lasts)).take();
+            (key, command)
         };
-        let replies = self.send_each(self.session.call_limit(), locks.iter().map(extend));
-        for error in replies.into_iter().filter_map(Result::err) {
+        let replies = self.send_for_locks(self.session.call_limit(), locks.iter().map(extend));
+        if let Some(error) = replies.into_iter().find_map(Result::err) {
             report(Error::call("extend the unique lock of a task that waits for its next attempt", error));
         }
     }
@@ -227,26 +228,39 @@ impl LockStore<'_> {
         let keys = self.session.keys;
         let unlock = |lock: &UniqueLock| {
             let [shared, scoped] = keys.lock_keys(&lock.name, lock.scope());
-            Request::one(&shared, &UNLOCK.eval_with(&[&shared, &scoped], &[&lock.value]))
+            let command = UNLOCK.eval_with(&[&shared, &scoped], &[&lock.value]);
+            (shared, command)
         };
-        confirmations(self.send_each(limit, locks.iter().map(|lock| unlock(lock.borrow()))))
+        confirmations(self.send_for_locks(limit, locks.iter().map(|lock| unlock(lock.borrow()))))
     }
 
     /// Releases the locks of unique tasks.
     pub(crate) fn release(&mut self, locks: &[UniqueLock]) -> Confirmations {
-        let unlock = |lock: &UniqueLock| Request::one(&unique_lock(&lock.name), &release_command(lock));
-        confirmations(self.send_each(self.session.call_limit(), locks.iter().map(unlock)))
+        let unlock = |lock: &UniqueLock| (unique_lock(&lock.name), release_command(lock));
+        confirmations(self.send_for_locks(self.session.call_limit(), locks.iter().map(unlock)))
     }
 
-    /// Sends requests of one command each in one round trip, and returns their replies.
-    fn send_each(&mut self, limit: Duration, requests: impl Iterator<Item = Request>) -> Vec<Reply> {
-        self.session
-            .connection
-            .send_each_within(limit, &Vec::from_iter(requests))
-            .into_iter()
-            .flatten()
-            .collect()
+    /// Sends a command for each lock's key in one round trip, and returns their replies.
+    fn send_for_locks(
+        &mut self,
+        limit: Duration,
+        commands: impl Iterator<Item = (String, Cmd)>,
+    ) -> Vec<Reply> {
+        let mut requests = Vec::<Request>::new();
+        for (key, command) in commands {
+            match requests.last_mut() {
+                // In one request, the commands also share a resend.
+                Some(request) if !self.session.keys.is_cluster => request.add(&command),
+                _ => requests.push(Request::one(&key, &command).in_any_order()),
+            }
+        }
+        self.session.connection.send_each_within(limit, &requests).into_iter().flatten().collect()
     }
+}
+
+/// Whether a lock needs a call apart from its task's script.
+pub(crate) fn locks_need_own_calls(store: &QueueStore) -> bool {
+    store.keys.is_cluster
 }
 
 /// How many locks one call of [`LockStore::release`] can release.

@@ -12,6 +12,7 @@
 pub(super) mod cap;
 pub(super) mod confirm;
 pub(super) mod custody;
+mod expected;
 pub(super) mod heartbeat;
 pub(crate) mod pool;
 pub(crate) mod returns;

@@ -32,7 +32,7 @@ use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::shared::schedule_watch::ScheduleWatch;
 use crate::runner::shared::timings::SharedReporter;
 use crate::runner::shared::wakeups::Wakeups;
-use crate::runner::store::{BoundedConnection, QueueStore, Topic};
+use crate::runner::store::{BoundedConnection, NextAdmission, QueueStore, Topic};
 use crate::runner::threads::{StopSignal, map_in_parallel};
 
 /// The state of one task runner.
@@ -116,6 +116,17 @@ impl Instance {
     pub(crate) fn has_watchers(&self) -> bool {
         let has_cap = self.queues.iter().any(|queue| queue.cap.is_some());
         self.queues.len() > 1 && (has_cap || !self.store.reads_queues_together())
+    }
+
+    /// Prepares for the next task of a queue's limits: upkeep admits it in time, and a worker may stay free for it.
+    pub(crate) fn plan_admission(&self, queue: &QueueState, next: NextAdmission) {
+        if let Some(timer) = next.timer {
+            queue.upkeep.admission_due_in(timer);
+        }
+        // Without a timer, the next task is admitted already. At its cap, the queue could not use a further worker.
+        if next.is_awaited && queue.room_for(1) > 0 {
+            self.pool.expect_task(queue.index, next.timer.unwrap_or_default());
+        }
     }
 
     /// The names of this instance's consumers, which are the same in each queue. Number 0 claims, one follows for each

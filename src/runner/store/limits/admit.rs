@@ -73,8 +73,22 @@ pub(crate) enum Admission {
 /// The answer to a [`StartRequest`].
 pub(crate) struct StartReply {
     pub(crate) admission: Admission,
-    /// The time until the limits' next timer.
+    pub(crate) next: NextAdmission,
+}
+
+/// When the limits can admit a further task.
+#[derive(Clone, Copy)]
+pub(crate) struct NextAdmission {
+    /// The time until their next timer.
     pub(crate) timer: Option<Duration>,
+    /// Whether a task waits for the rate of one that has just started.
+    pub(crate) is_awaited: bool,
+}
+
+impl NextAdmission {
+    fn new(timer_micros: Option<u64>, is_awaited: bool) -> Self {
+        Self { timer: timer_micros.map(Duration::from_micros), is_awaited }
+    }
 }
 
 /// What a run of the timers has found.
@@ -118,7 +132,7 @@ impl LimitStore<'_> {
         let is_unstarted = request.expires && !entry.has_run();
         eval.arg(values_to_copy).arg(arrival.entry).arg(added_fields(entry, &keys.group, is_unstarted));
 
-        let (outcome, timer_micros): (String, Option<u64>) = self.call(&eval, "check a task against")?;
+        let (outcome, timer_micros, is_awaited): (String, _, _) = self.call(&eval, "check a task against")?;
         let admission = match &*outcome {
             "run" => Admission::Run,
             "cancelled" => Admission::Cancelled,
@@ -126,7 +140,7 @@ impl LimitStore<'_> {
             "duplicate" => Admission::Duplicate,
             _ => Admission::Gone,
         };
-        Ok(StartReply { admission, timer: timer_micros.map(Duration::from_micros) })
+        Ok(StartReply { admission, next: NextAdmission::new(timer_micros, is_awaited) })
     }
 
     /// Holds back those of these tasks that have to wait, as [`admit`](Self::admit) would, and gives the others their permits. It
@@ -150,18 +164,18 @@ impl LimitStore<'_> {
         Ok(PermitReply { held_back, admitted, timer: timer_micros.map(Duration::from_micros) })
     }
 
-    /// Charges the starts of admitted tasks to their rates. It is safe to repeat. Returns the time until the next timer.
+    /// Charges the starts of admitted tasks to their rates. It is safe to repeat.
     pub(crate) fn charge_starts<'a>(
         &mut self,
         entries: impl Iterator<Item = &'a Entry>,
-    ) -> Result<Option<Duration>, Error> {
+    ) -> Result<NextAdmission, Error> {
         let mut eval = self.session.keys.eval_limits(CHARGE, &[]);
         for entry in entries {
             eval.arg(entry.task_id()).arg(&*entry.id);
         }
 
-        let timer: Option<u64> = self.call(&eval, "charge started tasks to")?;
-        Ok(timer.map(Duration::from_micros))
+        let (timer_micros, is_awaited) = self.call(&eval, "charge started tasks to")?;
+        Ok(NextAdmission::new(timer_micros, is_awaited))
     }
 
     /// Admits the tasks whose time has come. `declared` has the limits of each task name that this instance runs, which

@@ -1,8 +1,9 @@
 -- Charges tasks that have started with their permits to their rates, and admits the next ones.
 -- KEYS: those of `queue`.
 -- ARGV: a seed for ids; then the id of each task, and that of its entry.
--- Returns the µs until the next timer.
+-- Returns the µs until the next timer, and whether further tasks wait for those rates (1 or 0).
 --#include "../includes/lists.lua"
+--#include "awaited.lua"
 --#include "rules.lua"
 
 local queue = {
@@ -19,4 +20,4 @@ for i = 1, #started, 2 do
   limits.charge(id, entry)
 end
 limits.commit(true)
-return limits.next_timer()
+return {limits.next_timer(), has_line_at_a_rate(limits)}

@@ -3,7 +3,8 @@
 -- waits outside the stream, it is *held back*. To *charge* a start is to count it against the task's rate limits.
 -- KEYS: those of `queue`.
 -- ARGV: those of `queue`; then those of `request`, with 1 or 0 for each flag. fetched.lua explains those without a comment.
--- Returns the name of an `Admission`, and the µs until the next timer.
+-- Returns the name of an `Admission`, the µs until the next timer, and whether it starts while further tasks wait for its
+-- rate (1 or 0).
 --#include "../coalesce/key.lua"
 --#include "../coalesce/order.lua"
 --#include "../coalesce/rules.lua"
@@ -11,6 +12,7 @@
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
 --#include "../settle/end.lua"
+--#include "awaited.lua"
 --#include "fetched.lua"
 --#include "lane_list.lua"
 --#include "lane_name.lua"
@@ -34,8 +36,8 @@ local request = {
 }
 
 check_access(queue.stream, 'XACK')
-if not is_still_fetched(queue, request) then return {'gone', false} end
-if is_cancelled(queue, request) then return {'cancelled', false} end
+if not is_still_fetched(queue, request) then return {'gone', false, 0} end
+if is_cancelled(queue, request) then return {'cancelled', false, 0} end
 
 local limits = limits_of(queue)
 local permits = limits.permits
@@ -103,18 +105,18 @@ local function finish(task, may_run, commit)
     if request.is_charged then permits.charge(task) end
     limits.check_after(task, limits.now)
     commit()
-    return {'run', limits.next_timer()}
+    return {'run', limits.next_timer(), has_line_at_a_rate(limits)}
   end
 
   local fields = fields_to_hold(queue, request)
   -- Whoever reclaims a deleted entry reports it.
-  if not fields then return {'gone', false} end
+  if not fields then return {'gone', false, 0} end
   limits.hold_back(task, fields)
   -- repair.lua need not check a held-back task.
   limits.checks[task.id] = false
   commit()
   remove_entries(queue, {request})
-  return {'gone', limits.next_timer()}
+  return {'gone', limits.next_timer(), 0}
 end
 
 -- Decides for a coalescing task that is new to its key. It may end older tasks, or be outdated itself.
@@ -124,21 +126,21 @@ local function enter_key(task)
   if request.has_come_back then task.order = fallback_order(task.id) end
   local batch = request.batch ~= '' and request.batch
   local outcome = open_coalescing(queue, endings).enter(task, batch)
-  if outcome == 'outdated' then return {'replaced', false} end
+  if outcome == 'outdated' then return {'replaced', false, 0} end
   return finish(task, outcome == 'passed', endings.commit)
 end
 
 local task = limits.task(request.id)
 local is_new = not task
 if is_new then task = limits.new_task(request.id, request.entry, request.first_entry) end
-if has_other_copy(task) then return {'duplicate', false} end
+if has_other_copy(task) then return {'duplicate', false, 0} end
 -- A task that keeps crashing gives way, like a task that has failed.
-if request.keeps_crashing and has_newer_rival(task) then return {'replaced', false} end
+if request.keeps_crashing and has_newer_rival(task) then return {'replaced', false, 0} end
 
 task.entry = request.entry
 if request.may_be_uncharged then permits.charge(task) end
 local lane_names = merge_lanes(task.lanes, limits.declare_all(request.lane_list, 'worker'))
-if #lane_names == 0 then return {'run', false} end
+if #lane_names == 0 then return {'run', false, 0} end
 update_lanes(task, lane_names)
 
 if is_new and coalescing_rule(request.lane_list) then return enter_key(task) end

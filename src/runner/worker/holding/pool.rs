@@ -18,9 +18,10 @@ use std::thread::{self, Thread, ThreadId};
 use std::time::Duration;
 
 use super::cap::WorkerCap;
+use super::expected::ExpectedTasks;
 use crate::base::{Instant, locked};
 use crate::runner::error::Error;
-use crate::runner::model::{ExpectedTasks, FetchDemand, Startable, Turn, Turns};
+use crate::runner::model::{FetchDemand, Startable, Turn, Turns};
 use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::shared::wakeups::Wakeup;
 use crate::runner::threads::{GracePeriod, StopSignal, Threads};
@@ -362,9 +363,8 @@ impl Pool {
     }
 
     /// From which queues to fetch, in which order, and how much from each.
-    pub(crate) fn plan_fetch(&self, demand: &mut FetchDemand) -> Vec<Turn> {
+    pub(crate) fn plan_fetch(&self, demand: &FetchDemand) -> Vec<Turn> {
         let mut state = self.lock();
-        demand.expecting.extend(state.expected.queues(Instant::now()));
         let count = |queue| state.startable(queue).map(|shared| shared.left()).sum();
         let at_hand = Vec::from_iter((0..state.lines.len()).map(count));
         state.turns.plan_fetch(demand, &at_hand)
@@ -375,6 +375,14 @@ impl Pool {
         if !self.has_one_queue {
             self.lock().expected.next_allowed_in(queue, time, Instant::now());
         }
+    }
+
+    /// The queues that [expect](ExpectedTasks) a task.
+    pub(crate) fn expecting_queues(&self) -> Vec<usize> {
+        if self.has_one_queue {
+            return Vec::new();
+        }
+        self.lock().expected.queues(Instant::now()).collect()
     }
 
     /// The queues for whose expected task a worker stays free. They are worth reading even into a full pool.
@@ -517,11 +525,13 @@ impl Pool {
     }
 
     /// Parks the calling worker without the lock until it is woken, and then locks again. It may also wake by itself.
-    fn sleep(&self, mut state: MutexGuard<'_, PoolState>) -> MutexGuard<'_, PoolState> {
+    fn sleep(&self, mut state: MutexGuard<'_, PoolState>, now: Instant) -> MutexGuard<'_, PoolState> {
         let worker = thread::current();
         let id = worker.id();
         state.sleeping.push(worker);
-        let awaits_task_until = state.expected.next_change(Instant::now());
+        // If entries wait, it may be staying free for an expected task. A fetcher then has to look for that.
+        let awaits_task_until =
+            state.expected.next_change(now).filter(|_| self.waiting.load(Ordering::SeqCst) > 0);
         drop(state);
 
         match awaits_task_until {
@@ -570,7 +580,7 @@ impl Pool {
                 state.expected.run_ended(queue, now.saturating_duration_since(started_at));
             }
             let Some(shared) = state.next_in_turn(self.busy(), now) else {
-                state = self.sleep(state);
+                state = self.sleep(state, now);
                 continue;
             };
             // A worker without the lock may have taken the last entry meanwhile.

@@ -65,7 +65,7 @@ impl Fetcher<'_> {
         demand.longest_turn = u32::try_from(throughput.least_room()).unwrap_or(u32::MAX).max(count);
         demand.most_held = throughput.ahead().saturating_add(pool.threads() as u64);
 
-        let plan = pool.plan_fetch(&mut demand);
+        let plan = pool.plan_fetch(&demand);
         if !self.instance.store.reads_queues_together() {
             let is_short =
                 |turn: &&Turn| turn.most < demand.longest_turn && demand.ready.contains(&turn.queue);
@@ -134,7 +134,8 @@ impl Fetcher<'_> {
 
     /// Sorts the queues that may be read now by whether they probably have entries. Leaves out those that a watcher reads.
     fn usable_queues(&mut self) -> FetchDemand {
-        let mut usable = FetchDemand::default();
+        let mut usable =
+            FetchDemand { expecting: self.instance.pool.expecting_queues(), ..FetchDemand::default() };
         let has_watchers = self.instance.has_watchers();
         for (index, queue) in self.instance.queues.iter().enumerate() {
             let intake = &queue.intake;
@@ -180,7 +181,7 @@ impl Fetcher<'_> {
                 continue;
             }
 
-            // Lower queues wait too, since they are read only once this one has proved empty.
+            // Later queues wait too, since they are read only once this one has proved empty.
             if intake.is_settler_busy() || !may_overtake(self.reader.since_read(index), intake.has_returned())
             {
                 break;

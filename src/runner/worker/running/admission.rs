@@ -90,9 +90,6 @@ fn check_permit(
     // that may be replaced was reclaimed, so `try_charge_later` declines it.
     let may_charge_later = has_permit && matches!(rate_use, RateUse::NoRate | RateUse::Fast);
     if may_charge_later && try_charge_later(task) {
-        if rate_use == RateUse::Fast {
-            task.instance.pool.expect_task(task.queue.index, Duration::ZERO);
-        }
         return LimitCheck::Passed;
     }
 
@@ -172,25 +169,17 @@ fn ask_server(task: &HeldTask<'_>, request: &StartRequest<'_>) -> LimitCheck {
     }
 
     let mut connection = instance.worker_connection(queue);
-    let StartReply { admission, timer } = match queue.store.session(&mut connection).limits().admit(request) {
+    let StartReply { admission, next } = match queue.store.session(&mut connection).limits().admit(request) {
         Ok(reply) => reply,
         Err(error) => {
             hand_back_unchecked(task, error);
             return LimitCheck::Done;
         }
     };
-    // Upkeep admits held-back tasks once their limits allow it.
-    if let Some(timer) = timer {
-        queue.upkeep.admission_due_in(timer);
-    }
+    instance.plan_admission(queue, next);
 
     match admission {
-        Admission::Run => {
-            if let Some(timer) = timer {
-                instance.pool.expect_task(queue.index, timer);
-            }
-            LimitCheck::Passed
-        }
+        Admission::Run => LimitCheck::Passed,
         Admission::Cancelled => {
             // Marks the task as cancelled on this instance too.
             fetched.batch.cancel(&HashSet::from([task.entry().task_id().to_owned()]));

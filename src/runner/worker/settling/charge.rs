@@ -12,7 +12,7 @@ impl Operation for StartedTask {
     /// Charges the starts that are still uncharged. After an error, all items stay for another try.
     fn send(items: &mut Vec<Self>, context: &mut OperationContext<'_>) -> Result<(), Error> {
         let started = items.iter().map(|Self(fetched)| fetched);
-        let charged = charge_starts(context.queue, context.connection, started);
+        let charged = charge_starts(context, started);
         // While this fails, the workers ask the server themselves before they start a task with a rate limit.
         context.queue.settler.charge_ended(charged.is_err());
 

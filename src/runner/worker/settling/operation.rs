@@ -172,7 +172,7 @@ impl<'a> OperationContext<'a> {
         let needs_charge =
             |item: &T| !T::CHARGES_STARTS && item.entry().is_some_and(FetchedEntry::is_uncharged);
         let starts = items.iter().filter(|item| needs_charge(item)).filter_map(T::entry);
-        let charged = charge_starts(self.queue, self.connection, starts);
+        let charged = charge_starts(self, starts);
 
         let still_uncharged = Vec::from_iter(items.extract_if(.., |item| needs_charge(item)));
         let sent = if items.is_empty() { Ok(()) } else { T::send(items, self) };
@@ -227,22 +227,22 @@ impl<'a> OperationContext<'a> {
 /// Charges these tasks' starts to their rates, skipping those that are already charged. After an error, the remaining tasks
 /// are still marked as uncharged.
 pub(super) fn charge_starts<'a>(
-    queue: &QueueState,
-    connection: &mut BoundedConnection,
+    context: &mut OperationContext<'_>,
     tasks: impl Iterator<Item = &'a FetchedEntry>,
 ) -> Result<(), Error> {
     let uncharged = Vec::from_iter(tasks.filter(|task| task.is_uncharged()));
     for part in uncharged.chunks(CHARGES_PER_CALL) {
-        let timer =
-            queue.store.session(connection).limits().charge_starts(part.iter().map(|task| task.entry()))?;
+        let next = context
+            .queue
+            .store
+            .session(context.connection)
+            .limits()
+            .charge_starts(part.iter().map(|task| task.entry()))?;
 
         for task in part {
             task.set_uncharged(false);
         }
-        // Upkeep admits held-back tasks once the rate allows it.
-        if let Some(after) = timer {
-            queue.upkeep.admission_due_in(after);
-        }
+        context.instance.plan_admission(context.queue, next);
     }
     Ok(())
 }

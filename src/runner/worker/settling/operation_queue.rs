@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::operation::{CAPACITY, Operation, OperationContext, TIME_SLICE};
 use crate::base::{Backoff, Instant};
 use crate::runner::backoff::{BACKOFF, LONGEST_PAUSE};
+use crate::runner::store::locks_need_own_calls;
 use crate::runner::worker::instance::settler_load::SettlerLoad;
 
 /// On a cluster, how many locks the items of one call may change first. More would keep the other kinds waiting.
@@ -79,7 +80,7 @@ impl<T: Operation> OperationQueue<T> {
     fn send_next_call(&mut self, context: &mut OperationContext<'_>) {
         // Some kinds return a fixed limit, however few items wait.
         let mut count = T::per_call(context, self.items.iter()).min(self.items.len());
-        if !context.queue.store.reads_queues_together() {
+        if locks_need_own_calls(&context.queue.store) {
             let mut with_lock = (0..count).filter(|&index| self.items[index].changes_lock_first());
             count = with_lock.nth(CLUSTER_LOCKS_PER_CALL).unwrap_or(count);
         }

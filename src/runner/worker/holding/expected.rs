@@ -16,7 +16,7 @@ const HARMLESS_RUN: Duration = Duration::from_millis(100);
 
 /// The tasks that are expected, and how long those of other queues would keep them waiting.
 #[derive(Debug)]
-pub(crate) struct ExpectedTasks {
+pub(super) struct ExpectedTasks {
     /// Each queue that has expected a task, and when that is due.
     due: Vec<(usize, Instant)>,
     /// For each queue, how long its latest run took.
@@ -24,29 +24,29 @@ pub(crate) struct ExpectedTasks {
 }
 
 impl ExpectedTasks {
-    pub(crate) fn new(queues: usize) -> Self {
+    pub(super) fn new(queues: usize) -> Self {
         Self { due: Vec::new(), run_times: vec![Duration::ZERO; queues] }
     }
 
     /// A rate-limited task of this queue has started, and the limit allows the next after this time.
-    pub(crate) fn next_allowed_in(&mut self, queue: usize, time: Duration, now: Instant) {
+    pub(super) fn next_allowed_in(&mut self, queue: usize, time: Duration, now: Instant) {
         self.due.retain(|&(other, _)| other != queue);
         if time <= LONGEST_NOTICE {
             self.due.push((queue, now + time));
         }
     }
 
-    pub(crate) fn run_ended(&mut self, queue: usize, run_time: Duration) {
+    pub(super) fn run_ended(&mut self, queue: usize, run_time: Duration) {
         self.run_times[queue] = run_time;
     }
 
     /// The queues that expect a task.
-    pub(crate) fn queues(&self, now: Instant) -> impl Iterator<Item = usize> {
+    pub(super) fn queues(&self, now: Instant) -> impl Iterator<Item = usize> {
         self.current(now).map(|(queue, _)| queue)
     }
 
     /// The other queues whose expected task would have to wait for a task of this one that starts now.
-    pub(crate) fn delayed_by(&self, queue: usize, now: Instant) -> impl Iterator<Item = usize> {
+    pub(super) fn delayed_by(&self, queue: usize, now: Instant) -> impl Iterator<Item = usize> {
         let run_time = self.run_times[queue];
         let is_delayed = move |&(other, due): &(usize, Instant)| {
             other != queue && run_time > HARMLESS_RUN && now + run_time > due
@@ -55,7 +55,7 @@ impl ExpectedTasks {
     }
 
     /// When the first of the expected tasks is given up.
-    pub(crate) fn next_change(&self, now: Instant) -> Option<Instant> {
+    pub(super) fn next_change(&self, now: Instant) -> Option<Instant> {
         self.current(now).map(|(_, due)| due + LONGEST_DELAY).min()
     }
 
