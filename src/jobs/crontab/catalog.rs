@@ -92,27 +92,27 @@ impl Catalog {
         self.0.iter().filter(|entry| entry.removed_at.is_none())
     }
 
-    /// The entry that each line continues: one with its name, or else with its command. No job is continued twice.
+    /// The entry that each line continues, if any. No job is continued twice.
+    ///
+    /// The entries of the newest file come before the removed ones, and among each, a closer match comes first.
     fn predecessors(&self, file: &[Listed]) -> Vec<Option<&Entry>> {
-        let jobs: HashMap<_, _> = self.0.iter().map(|entry| (&entry.line.name, entry.job)).collect();
-        let keys = |line: &Listed| {
-            let job = jobs.get(&line.name).map(u64::to_string).unwrap_or_default();
-            [line.name.clone(), job, format!("{} {}", line.command, line.timing), line.command.clone()]
-        };
-        let (mut found, mut taken) = (vec![None; file.len()], HashSet::new());
-        for (is_removed, key) in
-            [false, true].into_iter().flat_map(|is_removed| (0..4).map(move |key| (is_removed, key)))
-        {
-            let mut candidates = HashMap::<_, VecDeque<_>>::new();
-            for entry in
-                self.0.iter().filter(|it| it.removed_at.is_some() == is_removed && !taken.contains(&it.job))
-            {
-                candidates.entry(keys(&entry.line)[key].clone()).or_default().push_back(entry);
-            }
-            for (line, found) in file.iter().zip(&mut found).filter(|(_, found)| found.is_none()) {
-                // Each entry is looked at once, however many lines have its command.
-                let Some(entries) = candidates.get_mut(&keys(line)[key]) else { continue };
-                *found = std::iter::from_fn(|| entries.pop_front()).find(|entry| taken.insert(entry.job));
+        let jobs: HashMap<_, _> = self.0.iter().map(|entry| (&*entry.line.name, entry.job)).collect();
+        let (listed, removed): (Vec<_>, Vec<_>) = self.0.iter().partition(|entry| entry.removed_at.is_none());
+
+        let mut found = vec![None; file.len()];
+        let mut taken = HashSet::new();
+        for entries in [listed, removed] {
+            for level in MatchLevel::CLOSEST_FIRST {
+                let mut candidates = HashMap::<_, VecDeque<&Entry>>::new();
+                for entry in &entries {
+                    candidates.entry(level.key(&entry.line, &jobs)).or_default().push_back(entry);
+                }
+
+                for (line, found) in file.iter().zip(&mut found).filter(|(_, found)| found.is_none()) {
+                    let Some(matches) = candidates.get_mut(&level.key(line, &jobs)) else { continue };
+                    // Each entry is looked at once, however many lines have its command.
+                    *found = std::iter::from_fn(|| matches.pop_front()).find(|entry| taken.insert(entry.job));
+                }
             }
         }
         found
@@ -151,6 +151,30 @@ impl Catalog {
         let mut jobs = BTreeMap::<_, Vec<_>>::new();
         self.0.iter().for_each(|entry| jobs.entry(entry.job).or_default().push(entry));
         jobs
+    }
+}
+
+/// What a line has in common with the entry that it continues.
+#[derive(Clone, Copy)]
+enum MatchLevel {
+    Name,
+    /// The line has another name of the entry's job.
+    Job,
+    CommandAndTiming,
+    Command,
+}
+
+impl MatchLevel {
+    const CLOSEST_FIRST: [Self; 4] = [Self::Name, Self::Job, Self::CommandAndTiming, Self::Command];
+
+    /// Lines match if their keys are equal. `jobs` has the job of each known name.
+    fn key(self, line: &Listed, jobs: &HashMap<&str, u64>) -> String {
+        match self {
+            Self::Name => line.name.clone(),
+            Self::Job => jobs.get(&*line.name).map(u64::to_string).unwrap_or_default(),
+            Self::CommandAndTiming => format!("{} {}", line.command, line.timing),
+            Self::Command => line.command.clone(),
+        }
     }
 }
 
