@@ -35,12 +35,20 @@ use self::commands::{
     campaign, check, completions, demo, forget, groups, history, job, problems, queue, resign, run, shards,
     status,
 };
-use self::output::{CliError, Format, exit_with, flush_messages, start_log};
-use self::process::{USAGE, keeper, launch};
+use self::output::{CliError, Format, exit_with, flush_messages, report, start_log};
+use self::process::{USAGE, keeper, launch, secret_arguments, unblock_signals};
 
 /// Runs the subcommand that the process's arguments name.
 pub fn main() -> ExitCode {
-    let line: Vec<_> = env::args_os().collect();
+    unblock_signals();
+    let line = secret_arguments::restore();
+    // `exec` is about to become the user's command, with the same arguments.
+    if line.get(1).is_some_and(|subcommand| subcommand != "exec")
+        && let Err(error) = secret_arguments::hide()
+    {
+        report(&format!("cannot take a password out of the process list: {error}; pass it in REDIS_URL"));
+    }
+
     let args = match start(&line) {
         Ok(args) => args,
         Err(error) => return show_clap_error(error, &line),

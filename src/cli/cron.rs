@@ -30,7 +30,7 @@ use self::job_thread::JobEvent;
 use super::args::CronOptions;
 use super::http::BoundAddress;
 use super::output::{CliError, allow_full_log, announce, io_error, report, thread_refused};
-use super::process::{EarlyExit, Reaper, STOP_SIGNALS, Signals, describe_dropped, flush_output};
+use super::process::{EarlyExit, Reaper, STOP_SIGNALS, Signals, flush_output};
 use crate::base::text::counted;
 use crate::base::{Instant, named_thread};
 use crate::election::{Error, ErrorKind, Shards, ShardsBuilder};
@@ -92,10 +92,7 @@ fn serve(options: &CronOptions, group: &str, reaper: Arc<Reaper>) -> Result<i32,
     let signal = run_until_stopped(&mut jobs, &wakeups, file);
     stop(&shards, &mut jobs, &wakeups, signal, options.finish)?;
 
-    let dropped_lines = flush_output();
-    if dropped_lines > 0 {
-        report(&describe_dropped(dropped_lines));
-    }
+    flush_output(&wakeups.signals);
     Ok(signal)
 }
 

@@ -11,7 +11,7 @@ use crate::records::{RunOutcome, fields};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobControl {
-    /// Run it once, as soon as no other run is in progress, even if it is paused.
+    /// Run it once, as soon as no other run is in progress, even if it is paused. A run that is cut off is repeated.
     RunNow,
     /// Skip its due times from now on. A run in progress goes on.
     Pause,

@@ -20,7 +20,7 @@ mod state;
 mod tests;
 mod writes;
 
-pub(crate) use self::ending::RunEnding;
+pub(crate) use self::ending::{CHILD_TERMINATED, RunEnding};
 pub(crate) use self::leading::{HandOver, NextStep, Work};
 pub(crate) use self::running::{Start, run_name};
 pub(crate) use self::state::{Decision, Definition, DueRun, POLL_INTERVAL, Planner, Timetable};

@@ -9,8 +9,8 @@ const AGENTS: [&str; 7] =
     ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch"];
 
 impl RunRecord {
-    /// Follows the exit status in the detail. A colon and the names of the processes follow under `cron` without
-    /// `--linger`, and otherwise only if they are all agents.
+    /// Follows the exit status in the detail. A colon and the names of the processes follow if they have failed the
+    /// run or are all agents, and always under `cron` without `--linger`.
     pub(crate) const LEFTOVERS: &str = "leftover processes were terminated";
     /// The detail of a run that an operator has stopped.
     pub(crate) const ABORTED: &str = "an operator aborted it";

@@ -40,7 +40,7 @@ pub(crate) struct CronOptions {
     /// After SIGTERM, let running jobs finish for up to this long
     ///
     /// Meanwhile, jobs that no other machine takes keep running here, if their earlier runs were short enough.
-    /// Only a last --notify can keep taskrunner running beyond this time and --grace.
+    /// Only a last --notify or a slow reader of the output can keep taskrunner running beyond this time and --grace.
     #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = duration)]
     pub(crate) finish: Duration,
 
@@ -50,8 +50,8 @@ pub(crate) struct CronOptions {
 
     /// Time for processes that a job leaves behind to finish before they are stopped
     ///
-    /// By default, background processes may run until the job is due again, and daemons for 3s. Stopping one is then a
-    /// warning in `taskrunner problems`.
+    /// By default, background processes may run until the job is due again, and daemons for 3s. The run then fails if
+    /// any has to be stopped, except for agents such as gpg-agent.
     #[arg(long, value_name = "DURATION", value_parser = grace_period)]
     pub(crate) linger: Option<Duration>,
 

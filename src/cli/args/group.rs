@@ -99,5 +99,5 @@ URL of the Redis server, cluster or Sentinels:
   redis-sentinel://USER:PASSWORD@HOST,HOST/NAME/DATABASE
 
 The login, port and database are optional. For TLS, replace redis
-with rediss. If the URL has a password, pass it in REDIS_URL: other
-users of the machine can read command lines.";
+with rediss. A URL with a password leaves the process list as soon
+as taskrunner has started.";

@@ -13,6 +13,9 @@ use super::values::{duration, grace_period, timeout};
 use super::{GroupOptions, LeaseOptions};
 use crate::election::{Builder, RedisStore};
 
+/// The default of `--finish` for a job, as under `taskrunner cron`.
+const JOB_FINISH: Duration = Duration::from_secs(5 * 60);
+
 /// A service's lease lasts longer than that of a program with callbacks: a short outage must not restart the service.
 #[derive(clap::Args)]
 #[command(
@@ -41,13 +44,17 @@ pub(crate) struct RunOptions {
     #[arg(long, value_name = "DURATION", value_parser = timeout)]
     pub(crate) timeout: Option<Duration>,
 
-    /// Time for processes that the command leaves behind to finish before they are stopped
-    #[arg(long, value_name = "DURATION", default_value = "3s", value_parser = grace_period)]
-    pub(crate) linger: Duration,
+    /// Time for processes that the command leaves behind to finish before they are stopped [default: 3s]
+    ///
+    /// Without this option, the run fails if any has to be stopped, except for agents such as gpg-agent.
+    #[arg(long, value_name = "DURATION", value_parser = grace_period)]
+    pub(crate) linger: Option<Duration>,
 
     /// After SIGTERM, keep the lease and let the command finish for up to this long
+    ///
+    /// The default is 5m with --cron, --every or --once-per, and otherwise 0.
     #[arg(long, value_name = "DURATION", value_parser = duration)]
-    pub(crate) finish: Option<Duration>,
+    finish: Option<Duration>,
 
     /// A shell command to run after a failed, timed-out, hung or skipped run
     #[arg(long, value_name = "COMMAND", long_help = NOTIFY)]
@@ -106,6 +113,12 @@ impl RunOptions {
 
     pub(crate) fn safety_margin(&self) -> Duration {
         self.lease.safety_margin.unwrap_or(self.lease.ttl / 10)
+    }
+
+    /// A job that is cut off starts again from its beginning, so it may finish. A service never would.
+    pub(crate) fn finish(&self) -> Duration {
+        let is_job = self.schedule.is_set() || self.once_per.is_some();
+        self.finish.unwrap_or(if is_job { JOB_FINISH } else { Duration::ZERO })
     }
 
     /// Whether to give up after the first attempt. A time limit of zero still allows that one.
@@ -191,9 +204,10 @@ Durations need a unit: 250ms, 5s, 15m, 1.5h, 7d.
 
 To stop the command, taskrunner sends SIGTERM, then SIGKILL after the grace
 period or at the lease's deadline, whichever comes first. SIGTERM, SIGINT and
-SIGQUIT are forwarded and start the grace period. SIGHUP, SIGUSR1, SIGWINCH and
-most others are only forwarded, and ignored while no command is running. The
-command must not daemonize or prompt on the terminal.
+SIGQUIT are forwarded and start the grace period, but the first SIGTERM lets a
+scheduled run finish (see --finish). SIGHUP, SIGUSR1, SIGWINCH and most others
+are only forwarded, and ignored while no command is running. The command must
+not daemonize or prompt on the terminal.
 
 The command gets its group in TASKRUNNER_GROUP, its fencing token in
 TASKRUNNER_TOKEN and, with a schedule, the due time in TASKRUNNER_DUE.
@@ -203,6 +217,7 @@ Exit status: the command's own, or
   0         this period's run is already done (with --once-per)
   64        invalid option or URL
   69        Redis error, or a process could not be started
+  70        the command exited with 0, but left processes that had to be stopped
   74        the command tried to use the terminal, or --capture lost output
   75        did not become the leader (with --try or --try-for)
   76        leadership was lost, and the command was stopped

@@ -18,7 +18,7 @@ use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::http::BoundAddress;
 use crate::cli::output::{allow_full_log, io_error, is_full_log, report};
 use crate::cli::process::{
-    EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, exit_after, is_program,
+    EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, exit_after, flush_output, is_program,
 };
 use crate::cli::release_link::WorkingDirectory;
 use crate::jobs::RunLog;
@@ -68,6 +68,7 @@ fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
         None => once::run(&candidate, &executor, options, period.as_ref()),
     };
     candidate.stop();
+    flush_output(&signals);
     result
 }
 
@@ -95,7 +96,7 @@ fn invocation(options: &RunOptions, is_scheduled: bool) -> Invocation {
         is_stdout_data: options.capture,
         keeps_unread_output: options.capture && (options.restart || is_scheduled),
         timeout: options.timeout,
-        finish: options.finish.unwrap_or_default(),
+        finish: options.finish(),
         finish_by: None,
         grace: options.grace,
         linger: options.linger,

@@ -190,6 +190,9 @@ impl ScheduledJob {
                 self.log.change(self.token, &JobChange { definition, ..JobChange::default() })
             }
             Write::Hung => self.log.change(self.token, &JobChange { is_hung: true, ..JobChange::default() }),
+            Write::Request => {
+                self.log.change(self.token, &JobChange { is_requested: true, ..JobChange::default() })
+            }
             Write::Progress(change) => self.log.change(self.token, &change.for_run_log()),
             Write::LateResult(late) => self.log.change(self.token, &late_change(late)),
             Write::Notified => {

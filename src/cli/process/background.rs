@@ -8,8 +8,9 @@ use std::time::{Duration, SystemTime};
 use crate::base::{Instant, between, locked};
 use crate::schedule::Schedule;
 
-/// The time that is left to a daemon, and to any process of a shell that has failed or has run past the next due time.
-pub(crate) const SHORT_LINGER: Duration = Duration::from_secs(3);
+/// The default of `--linger`. A crontab gives this time to a daemon, and to any process of a shell that has failed or has
+/// run past the next due time.
+pub(super) const SHORT_LINGER: Duration = Duration::from_secs(3);
 
 /// Shared by the threads of one run.
 #[derive(Default)]

@@ -8,23 +8,33 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, PipeReader, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::process::Command;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
-use self::line_buffer::LineBuffer;
+pub(super) use self::line_buffer::READER_LIMIT;
+use self::line_buffer::{LineBuffer, Room};
 use self::passage::Passage;
+use super::signals::{STOP_SIGNALS, Signals};
+use crate::base::text::counted;
 use crate::base::{Instant, locked, named_thread};
+use crate::cli::output::report;
 
 const KEPT_BYTES: usize = 4096;
 /// A longer line is printed in pieces.
 const LONGEST_LINE: u64 = 16 << 10;
-/// How long the rest of a log may take once the command has ended. It only waits for whoever reads ours.
+/// How long a run waits for the rest of a log once the command has ended. What is left is passed on later.
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
+/// How often the exit checks whether a slow reader has taken the rest.
+const FLUSH_CHECK: Duration = Duration::from_millis(10);
+/// A run that has printed more than this to a stream is the first to wait for a slow reader.
+const QUIET_RUN_BYTES: usize = 1 << 20;
 
-static STDOUT: LineBuffer = LineBuffer::new();
-static STDERR: LineBuffer = LineBuffer::new();
+static STDOUT: LineBuffer = LineBuffer::new("standard output");
+static STDERR: LineBuffer = LineBuffer::new("standard error");
+/// The streams that are still being copied, which may outlast their runs.
+static PASSAGES: Mutex<Vec<Weak<Passage>>> = Mutex::new(Vec::new());
 
 type Tail = Arc<Mutex<Captured>>;
 
@@ -32,14 +42,13 @@ type Tail = Arc<Mutex<Captured>>;
 pub(crate) struct Captured {
     end: VecDeque<u8>,
     pub(crate) dropped_lines: usize,
-    /// Why some of a stream without a prefix was not passed on.
+    /// Why some of a stream was not passed on.
     pub(crate) stdout_loss: Option<String>,
     pub(crate) stderr_loss: Option<String>,
 }
 
 pub(crate) struct Capture {
     tail: Tail,
-    /// Lines with a prefix bypass these two.
     stdout: Arc<Passage>,
     stderr: Arc<Passage>,
     /// Disconnects when both pipes are closed and empty.
@@ -47,8 +56,8 @@ pub(crate) struct Capture {
 }
 
 impl Capture {
-    /// Replaces the command's standard output and error with pipes. With a prefix, whole lines are passed on, or dropped
-    /// if nobody reads them. Without one, the command waits for its reader.
+    /// Replaces the command's standard output and error with pipes. With a prefix, whole lines are passed on through a
+    /// buffer that all jobs share. Without one, the bytes are passed on as they come.
     pub(crate) fn start(command: &mut Command, prefix: &str, is_stdout_data: bool) -> io::Result<Self> {
         let tail = Tail::default();
         let (running, ended) = bounded(0);
@@ -62,6 +71,11 @@ impl Capture {
             };
             let (reader, writer) = io::pipe()?;
 
+            let mut passages = locked(&PASSAGES);
+            passages.retain(|earlier| earlier.strong_count() > 0);
+            passages.push(Arc::downgrade(passage));
+            drop(passages);
+
             let tail = Arc::clone(&tail);
             let passage = Arc::clone(passage);
             let prefix = prefix.to_owned();
@@ -69,7 +83,7 @@ impl Capture {
             named_thread("tr-output").spawn(move || {
                 match direct {
                     Some(target) => passage.copy(reader, &target, |piece| locked(&tail).keep(piece)),
-                    None => copy_lines(reader, &prefix, &tail, buffer),
+                    None => copy_lines(reader, &prefix, &tail, buffer, &passage),
                 }
                 drop(running);
             })?;
@@ -86,6 +100,10 @@ impl Capture {
 
     /// Waits a few seconds for the rest of the output. Call it when the command has ended.
     pub(crate) fn drain(&self) {
+        for (passage, buffer) in [(&self.stdout, &STDOUT), (&self.stderr, &STDERR)] {
+            passage.note_command_end();
+            buffer.wake();
+        }
         self.ended.recv_timeout(DRAIN_LIMIT).ok();
     }
 
@@ -94,10 +112,9 @@ impl Capture {
         self.stdout.is_behind()
     }
 
-    /// Drops what the readers have not taken. Otherwise it is passed on for as long as this process runs.
+    /// Drops the standard output that its reader has not taken. Otherwise it is passed on for as long as this process runs.
     pub(crate) fn drop_unread(&self) {
         self.stdout.drop_unread();
-        self.stderr.drop_unread();
     }
 
     pub(crate) fn finish(self) -> Captured {
@@ -122,13 +139,31 @@ impl Captured {
     }
 }
 
-/// Gives a slow reader a last chance before the exit. Returns how many lines it has missed.
-pub(crate) fn flush_output() -> usize {
-    let until = Instant::now() + DRAIN_LIMIT;
-    STDOUT.flush_within(DRAIN_LIMIT) + STDERR.flush_within(until.time_left())
+/// Lets slow readers take the rest before the exit, and reports what they miss. A stop signal ends the wait.
+pub(crate) fn flush_output(signals: &Signals) {
+    let give_up_at = Instant::now() + READER_LIMIT;
+    let is_behind = || locked(&PASSAGES).iter().filter_map(Weak::upgrade).any(|passage| passage.is_behind());
+    while STDOUT.is_draining() || STDERR.is_draining() || is_behind() && Instant::now() < give_up_at {
+        if signals.incoming.recv_timeout(FLUSH_CHECK).is_ok_and(|signal| STOP_SIGNALS.contains(&signal)) {
+            break;
+        }
+    }
+
+    let unread_lines = STDOUT.len() + STDERR.len();
+    if unread_lines > 0 {
+        report(&describe_dropped(unread_lines));
+    }
+    if is_behind() {
+        report("dropped the rest of the command's output, which nobody read in time");
+    }
 }
 
-fn copy_lines(reader: PipeReader, prefix: &str, tail: &Tail, buffer: &LineBuffer) {
+pub(super) fn describe_dropped(lines: usize) -> String {
+    format!("dropped {} of output that nobody read in time", counted(lines, "line"))
+}
+
+fn copy_lines(reader: PipeReader, prefix: &str, tail: &Tail, buffer: &LineBuffer, passage: &Arc<Passage>) {
+    let mut printed = 0;
     let mut reader = BufReader::new(reader);
     loop {
         let mut line = prefix.as_bytes().to_vec();
@@ -140,7 +175,13 @@ fn copy_lines(reader: PipeReader, prefix: &str, tail: &Tail, buffer: &LineBuffer
         if !line.ends_with(b"\n") {
             line.push(b'\n');
         }
-        if !buffer.push(line) {
+
+        printed += line.len();
+        // Once the command has ended, only what its pipe holds is left.
+        let room = || {
+            if printed <= QUIET_RUN_BYTES || passage.has_command_ended() { Room::All } else { Room::Shared }
+        };
+        if !buffer.push(line, passage, room) {
             locked(tail).dropped_lines += 1;
         }
     }

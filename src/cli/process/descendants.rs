@@ -138,9 +138,10 @@ pub(crate) fn describe(pid: Pid) -> String {
     format!("{:?} (pid {pid})", read(pid, "comm").trim_end())
 }
 
-/// Names the processes below this one.
+/// Names the processes below this one that have not ended.
 pub(crate) fn describe_all(except: Option<Pid>) -> String {
-    let pids = all_but(except);
+    let mut pids = all_but(except);
+    pids.retain(|pid| !is_zombie(*pid));
     let named = pids.iter().copied().take(MAX_NAMED).map(describe).collect::<Vec<_>>().join(", ");
     match pids.len() {
         0 => "the remaining processes".to_owned(),

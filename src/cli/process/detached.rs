@@ -12,7 +12,6 @@ use std::ffi::OsString;
 use std::fs;
 use std::io::{self, PipeReader, PipeWriter, Write};
 use std::os::fd::AsRawFd;
-use std::process::ExitStatus;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -25,7 +24,7 @@ use super::command_watch::CommandWatch;
 use super::descendants;
 use super::detached_status::DetachedStatus;
 use super::exit_trap::{self, ExitTrap};
-use super::keeper::verdict::{Observation, Verdict, hidden_codes};
+use super::keeper::verdict::Verdict;
 use crate::base::Instant;
 
 /// How long a waiting shell has for its `EXIT` trap, however short the grace period is.
@@ -64,8 +63,6 @@ pub(crate) struct ShellLink {
     awaited: HashSet<Pid>,
     /// Set once a stop has begun.
     release_by: Option<Instant>,
-    /// Whether a trap of the line ran as the shell ended.
-    has_run_trap: bool,
 }
 
 impl ShellLink {
@@ -89,7 +86,6 @@ impl ShellLink {
             signalled_at: None,
             awaited: HashSet::new(),
             release_by: None,
-            has_run_trap: false,
         })
     }
 
@@ -100,7 +96,8 @@ impl ShellLink {
     /// - A shell that cannot reach the pipes, as on macOS, uses a temporary file and is not held.
     /// - bash [avoids `wait`](super::command_watch) while the command runs, unless the line has its own trap for a stop signal.
     /// - The handler waits again if the command has ended. If the shell has forgotten the status, the first `wait` counts.
-    /// - It then exits with a status that counts, so that the `EXIT` trap sees it and can accept it. Otherwise it exits with 0.
+    /// - It then exits with that status, so that the `EXIT` trap sees it and can accept it. Otherwise it exits with 0.
+    /// - ksh93 adds 256 to the number of a signal, which no exit status can hold.
     /// - Once the status is reported, the handler does nothing, so that the `EXIT` trap goes on.
     /// - SIGURG is ignored by default, so it does no harm if a wrapper stands between the keeper and the shell.
     pub(crate) fn append_to(&self, line: &mut OsString) {
@@ -111,7 +108,6 @@ impl ShellLink {
         let gate = format!("/proc/{keeper}/fd/{}", self.gate.as_raw_fd());
         let status = format!("/proc/{keeper}/fd/{}", self.status.descriptor());
         let watch = format!("/proc/{keeper}/fd/{}", self.watch.descriptor());
-        let hidden = hidden_codes();
         // Matches such a trap in bash's list, but not the empty text of a signal that is ignored.
         let own_stop_trap = ["INT", "QUIT", "TERM"]
             .map(|name| format!(r#"*[!\']"' {name}"* | *[!\']"' SIG{name}"*"#))
@@ -123,15 +119,15 @@ impl ShellLink {
             r#"
 (exit $?) && {{
     taskrunner_status= taskrunner_watch=
-    taskrunner_report() {{ return "$2"; }}
+    taskrunner_report() {{ return "$1"; }}
     if [ "$PPID" = "{keeper}" ] && [ -w {notes} ]; then
         (exit 1) | (exit 0) || command -p echo pipefail >>{status}
         command -p echo "pid $!" >>{status}
         taskrunner_report() {{
-            taskrunner_status=$2
-            command -p echo "$1 $2" >>{status}
+            taskrunner_status=$1
+            command -p echo "waited $1" >>{status}
             kill -s URG $PPID
-            return "$2"
+            return "$1"
         }}
         case ${{BASH_VERSION:+bash$(trap)}} in
             '' | {own_stop_trap}) ;;
@@ -144,20 +140,21 @@ impl ShellLink {
                 if read -r taskrunner_gate <{gate}; then
                     wait $! 2>/dev/null && taskrunner_wait=0 || taskrunner_wait=$?
                     case $taskrunner_wait in 127 | -1) taskrunner_wait=$taskrunner_first_wait; esac
-                    taskrunner_report signalled "$taskrunner_wait" || :
-                    case $taskrunner_gate$taskrunner_wait in {hidden}) ;; *) exit "$taskrunner_wait"; esac
+                    [ "$taskrunner_wait" -le 256 ] || taskrunner_wait=$((taskrunner_wait - 128))
+                    taskrunner_report "$taskrunner_wait" || :
+                    exit "$taskrunner_wait"
                 fi
                 exit 0
             fi' INT QUIT TERM
         . {notes}
         {watch_exit_trap}
     elif own_traps=$(command -p mktemp 2>/dev/null); then
-        trap >>"$own_traps" && trap 'exit 0' INT QUIT TERM && . "$own_traps"
+        trap >>"$own_traps" && trap 'exit 143' INT QUIT TERM && . "$own_traps"
         command -p rm -f "$own_traps"
     fi
     kill -s URG $PPID
     [ -z "$taskrunner_watch" ] || read -r taskrunner_gate <"$taskrunner_watch" || :
-    wait $! && taskrunner_report waited 0 || taskrunner_report waited "$?"
+    wait $! && taskrunner_report 0 || taskrunner_report "$?"
 }}"#
         ));
     }
@@ -178,26 +175,6 @@ impl ShellLink {
         // The shell reports before it starts its trap's processes, so the report is read after the look at them.
         let is_open = self.status.has_pipefail() && descendants::has_running_child(shell);
         if is_open { self.status.observation().is_some() } else { self.has_command_ended() }
-    }
-
-    /// Whether a stop signal has reached the keeper or the shell.
-    pub(crate) fn is_signalled(&self) -> bool {
-        self.is_keeper_signalled.load(Ordering::SeqCst) || self.is_shell_signalled()
-    }
-
-    /// Takes note of the shell's end. Returns the result of its `EXIT` trap, if it has one.
-    pub(super) fn exited(&mut self, status: ExitStatus) -> Option<ExitStatus> {
-        let trap_status = self.exit_trap.status(status);
-        // Apart from our handler, only the line's trap for a signal makes the shell exit while its command runs.
-        self.has_run_trap = trap_status.is_some() || (status.code().is_some() && !self.is_shell_signalled());
-        trap_status
-    }
-
-    /// What it means that the keeper has reaped this process. `None` unless it is the detached command.
-    pub(super) fn orphaned(&mut self, pid: Pid, status: ExitStatus) -> Option<Observation> {
-        let observation =
-            if self.has_run_trap { Observation::OrphanedAfterTrap } else { Observation::Orphaned };
-        (self.status.pid() == Some(pid)).then_some(observation(status))
     }
 
     /// Call this before the keeper signals the processes.
@@ -247,10 +224,8 @@ impl ShellLink {
             && self.has_command_ended()
             && !(self.exit_trap.is_set() && descendants::has_running_child(shell))
         {
-            // Any text keeps the shell from taking the status for a hidden one.
-            let line = if verdict.is_only_signal_ours() { "x\n" } else { "\n" };
             // The pipe is empty and this process holds its other end, so the write neither blocks nor fails.
-            hold.write_all(line.repeat(GATE_LINES).as_bytes()).ok();
+            hold.write_all(&[b'\n'; GATE_LINES]).ok();
         }
     }
 

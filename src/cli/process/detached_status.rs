@@ -11,7 +11,7 @@ use rustix::process::Pid;
 
 use super::keeper::verdict::{Observation, exit_code};
 
-/// The keeper's end of that pipe. It has the line `pid N`, and later `waited STATUS` or `signalled STATUS`.
+/// The keeper's end of that pipe. It has the line `pid N`, and later `waited STATUS`.
 /// The line `pipefail` comes first if that option is set.
 pub(super) struct DetachedStatus {
     pipe: PipeReader,
@@ -40,9 +40,8 @@ impl DetachedStatus {
 
     /// The command's status, once the shell has written it.
     pub(super) fn observation(&mut self) -> Option<Observation> {
-        let mut status = |name| self.value(name)?.parse().ok().map(exit_code);
-        let waited = status("waited ").map(Observation::Waited);
-        waited.or_else(|| status("signalled ").map(Observation::WaitedAfterSignal))
+        let code = self.value("waited ")?.parse().ok()?;
+        Some(Observation::DetachedEnded(exit_code(code)))
     }
 
     /// It never blocks. Each line is a single write, so it arrives whole.

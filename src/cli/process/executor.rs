@@ -5,6 +5,7 @@ use std::time::SystemTime;
 
 use crossbeam_channel::{Receiver, never};
 
+use super::capture::describe_dropped;
 use super::exit::EarlyExit;
 use super::invocation::{Invocation, SharedInput};
 use super::notifier::Notifier;
@@ -14,7 +15,6 @@ use super::signals::Signals;
 use super::supervisor::{OnDemotion, SupervisedRun, Supervisor};
 use super::term::{Holder, Term};
 use crate::base::Instant;
-use crate::base::text::counted;
 use crate::cli::output::{CliError, io_error, report};
 use crate::jobs::RunLog;
 use crate::jobs::planner::{RunEnding, RunResult};
@@ -133,7 +133,8 @@ impl<'a> Executor<'a> {
         // The diagnosis needs the names of leftover processes to report a crontab's, and to excuse agents.
         let needs_names =
             self.invocation.background.is_some() || run.leftovers.as_deref().is_some_and(are_agents);
-        if matches!(run.ending, RunEnding::Lingered(_)) && needs_names {
+        if run.ending == RunEnding::WorkKilled || matches!(run.ending, RunEnding::Lingered(_)) && needs_names
+        {
             // The keeper may have been killed before it could name the leftover processes.
             detail = format!("{detail}: {}", run.leftovers.as_deref().unwrap_or("names unknown"));
         }
@@ -155,8 +156,4 @@ impl<'a> Executor<'a> {
         };
         RunResult { due, outcome, detail, output }
     }
-}
-
-pub(crate) fn describe_dropped(lines: usize) -> String {
-    format!("dropped {} of output that nobody read in time", counted(lines, "line"))
 }

@@ -12,9 +12,10 @@ use crate::election::Error;
 use crate::jobs::PastRun;
 use crate::jobs::planner::RunEnding;
 
-// The first four are from sysexits.h, and the last is that of timeout(1).
+// The first five are from sysexits.h, and the last is that of timeout(1).
 pub(crate) const USAGE: u8 = 64;
 const UNAVAILABLE: u8 = 69;
+const WORK_KILLED: u8 = 70;
 const IO_ERROR: u8 = 74;
 const NOT_LEADER: u8 = 75;
 pub(crate) const LOST: u8 = 76;
@@ -43,6 +44,9 @@ pub(crate) fn exit_after(ending: RunEnding) -> ExitCode {
                 Some(code) => ExitCode::from(code as u8),
                 None => exit_by(status.signal().unwrap_or(SIGTERM)),
             };
+        }
+        RunEnding::WorkKilled | RunEnding::DetachedUnknown => {
+            return exit_with(&format!("the run has failed: {ending}"), WORK_KILLED);
         }
         RunEnding::TimedOut(_) => TIMED_OUT,
         RunEnding::NeedsTerminal => IO_ERROR,

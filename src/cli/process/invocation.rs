@@ -35,8 +35,9 @@ pub(crate) struct Invocation {
     /// Shortens `finish`, for a run that begins during a stop.
     pub(crate) finish_by: Option<Instant>,
     pub(crate) grace: Duration,
-    pub(crate) linger: Duration,
-    /// With it, `linger` limits only daemons, and the command's exit status counts however its other processes end.
+    /// For how long the processes that it leaves may go on. With a value, the user has accepted that they are then stopped.
+    pub(crate) linger: Option<Duration>,
+    /// With it, only daemons are stopped soon, and a run whose command has succeeded is not repeated.
     pub(crate) background: Option<Arc<Background>>,
     /// Whether the command is a shell that reports the result of its last command, as `detached` describes.
     pub(crate) detaches_last_command: bool,

@@ -153,10 +153,7 @@ impl Keeper<'_> {
         if self.verdict.wants_detached_status()
             && self.shell.as_mut().is_some_and(|shell| shell.status.pid().is_some())
         {
-            self.supervisor.print(
-                "the status of the command before the final & is unknown, since a signal ended its shell's wait; the run \
-                 does not count as failed",
-            );
+            self.supervisor.send(&Message::DetachedUnknown);
         }
         Ok(())
     }
@@ -309,11 +306,11 @@ impl Keeper<'_> {
         } else if Some(pid) == self.waiting_shell() {
             // The result comes first, since the supervisor notifies a failure once the trap has ended.
             self.note(Observation::Exited(status));
-            if let Some(trap_status) = self.shell.as_mut().and_then(|shell| shell.exited(status)) {
+            if let Some(trap_status) = self.shell.as_mut().and_then(|shell| shell.exit_trap.status(status)) {
                 self.supervisor.send(&Message::TrapEnded(trap_status));
             }
-        } else if let Some(orphaned) = self.shell.as_mut().and_then(|shell| shell.orphaned(pid, status)) {
-            self.note(orphaned);
+        } else if self.shell.as_mut().is_some_and(|shell| shell.status.pid() == Some(pid)) {
+            self.note(Observation::DetachedEnded(status));
         }
     }
 
@@ -385,14 +382,14 @@ impl Keeper<'_> {
     fn stop(&mut self, cause: Cause, signal: Signal) {
         let has_detached_ended = self.verdict.is_shell_waiting()
             && self.shell.as_mut().is_some_and(|shell| shell.is_status_settled(self.command));
-        let is_shell_alone = has_detached_ended && descendants::running_but(self.waiting_shell()).is_empty();
+        let has_others = !descendants::running_but(self.waiting_shell()).is_empty();
+        let is_shell_alone = has_detached_ended && !has_others;
+        // The last process may have ended a moment ago. Without `/proc`, only a waiting shell shows that one is left.
+        let has_leftovers = has_others || self.verdict.is_shell_waiting() && !has_detached_ended;
         self.note_detached_status();
-        if self.shell.as_ref().is_some_and(ShellLink::is_signalled) {
-            self.note(Observation::Signalled);
-        }
         self.note(Observation::Stop { cause, has_detached_ended });
 
-        if matches!(self.stage, Stage::Lingering { .. }) && !is_shell_alone {
+        if matches!(self.stage, Stage::Lingering { .. }) && has_leftovers {
             let advice =
                 if cause == Cause::Linger { "; make the command wait, or raise --linger" } else { "" };
             let names = descendants::describe_all(self.waiting_shell());

@@ -11,6 +11,7 @@ use rustix::process::Pid;
 
 use super::exit::LOST;
 use super::protocol::own_program;
+use super::secret_arguments;
 use crate::cli::args::ExecOptions;
 use crate::cli::args::values::{shell_mistake, with_hint};
 use crate::cli::output::exit_with;
@@ -18,7 +19,9 @@ use crate::cli::output::secrets::{MASK, may_be_secret};
 
 /// Starts the command in this process' group. On Linux, it dies with this process.
 pub(crate) fn start(command: &[OsString], input: Stdio) -> io::Result<Pid> {
-    let child = Command::new(own_program()?)
+    let mut launcher = Command::new(own_program()?);
+    secret_arguments::withhold_from(&mut launcher);
+    let child = launcher
         .arg0("taskrunner")
         .args(["exec", "--parent", &std::process::id().to_string(), "--"])
         .args(command)

@@ -56,13 +56,11 @@ pub(crate) enum Message {
     Exited(ExitStatus),
     /// The names of such processes, which are now being stopped.
     Leftovers(String),
-    /// The command before a crontab line's final `&` has failed by itself.
+    /// The command before a crontab line's final `&` has failed, and the keeper has not stopped it.
     DetachedFailed(ExitStatus),
-    /// It has failed after a signal that the keeper did not send: its own `kill 0`, or a service manager's stop.
-    DetachedFailedAfterSignal(ExitStatus),
-    /// It has died of such a signal, so nobody knows whether it has failed.
-    DetachedHidden(ExitStatus),
-    /// A trap of the line has accepted its failure, or may have caused it. This withdraws an earlier failure.
+    /// It has ended, but a signal has kept its shell from reporting the status.
+    DetachedUnknown,
+    /// A trap of the line has accepted its failure. This withdraws an earlier failure.
     DetachedExcused(ExitStatus),
     /// The shell that waits for that command has an `EXIT` trap. `TrapEnded` follows, unless the keeper is killed.
     TrapSet,
@@ -78,8 +76,7 @@ impl fmt::Display for Message {
             Self::Exited(status) => write!(f, "exited {}", status.into_raw()),
             Self::Leftovers(names) => write!(f, "leftovers {names}"),
             Self::DetachedFailed(status) => write!(f, "detached-failed {}", status.into_raw()),
-            Self::DetachedFailedAfterSignal(status) => write!(f, "detached-signalled {}", status.into_raw()),
-            Self::DetachedHidden(status) => write!(f, "detached-hidden {}", status.into_raw()),
+            Self::DetachedUnknown => f.write_str("detached unknown"),
             Self::DetachedExcused(status) => write!(f, "detached-excused {}", status.into_raw()),
             Self::TrapSet => f.write_str("trap set"),
             Self::TrapEnded(status) => write!(f, "trap {}", status.into_raw()),
@@ -97,12 +94,7 @@ impl Message {
             Some(("detached-failed", status)) => {
                 Some(Self::DetachedFailed(ExitStatus::from_raw(status.parse().ok()?)))
             }
-            Some(("detached-signalled", status)) => {
-                Some(Self::DetachedFailedAfterSignal(ExitStatus::from_raw(status.parse().ok()?)))
-            }
-            Some(("detached-hidden", status)) => {
-                Some(Self::DetachedHidden(ExitStatus::from_raw(status.parse().ok()?)))
-            }
+            Some(("detached", "unknown")) => Some(Self::DetachedUnknown),
             Some(("detached-excused", status)) => {
                 Some(Self::DetachedExcused(ExitStatus::from_raw(status.parse().ok()?)))
             }
@@ -195,8 +187,7 @@ mod tests {
             Message::Exited(status),
             Message::Leftovers("a, b".to_owned()),
             Message::DetachedFailed(status),
-            Message::DetachedFailedAfterSignal(status),
-            Message::DetachedHidden(status),
+            Message::DetachedUnknown,
             Message::DetachedExcused(status),
             Message::TrapSet,
             Message::TrapEnded(status),

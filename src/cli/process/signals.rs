@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, RecvError, Sender, bounded, select, unbounded};
+use nix::sys::signal::SigSet;
 use rustix::process::{Signal, getpid};
 #[cfg(target_os = "linux")]
 use rustix_libc_wrappers::process::SignalExt;
@@ -24,6 +25,14 @@ use crate::jobs::planner::RunEnding;
 pub(crate) const STOP_SIGNALS: [i32; 3] = [SIGTERM, SIGINT, SIGQUIT];
 /// The longest that an idle process goes without calling [`Signals::check`].
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Unblocks the signals that this program waits for, and those with which it stops a command. Call it before any thread
+/// starts. Threads and children inherit the mask, just as this process has inherited its parent's.
+pub(crate) fn unblock_signals() {
+    let needed = STOP_SIGNALS.into_iter().chain([SIGHUP, SIGCHLD, SIGURG]);
+    // It fails only for an invalid argument.
+    SigSet::from_iter(needed.filter_map(|number| number.try_into().ok())).thread_unblock().ok();
+}
 
 /// The signals that go to the command. One that is ignored from the start, as under `nohup`, stays ignored.
 pub(crate) fn forwarded() -> impl Iterator<Item = i32> {
@@ -100,11 +109,6 @@ impl Signals {
             self.note(Ok(signal));
         }
         self.stop.get()
-    }
-
-    /// Whether a stop signal has been noted, or may be waiting. It takes no signal from the channel.
-    pub(crate) fn may_be_stopping(&self) -> bool {
-        self.stop.get().is_some() || !self.incoming.is_empty()
     }
 
     /// Returns [`RunEnding::Stopped`] with the stop signal, or `None` if none has arrived. Discards other signals.

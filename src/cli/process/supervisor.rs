@@ -15,12 +15,14 @@ use crossbeam_channel::Receiver;
 use rustix::process::Pid;
 
 use self::relay::Relay;
-use super::capture::{Capture, Captured};
+use super::background::SHORT_LINGER;
+use super::capture::{Capture, Captured, READER_LIMIT};
 use super::descendants::KILL_INTERVAL;
 use super::invocation::Invocation;
 use super::link::KeeperLink;
 use super::protocol::{Report, own_program};
 use super::reaper::Reaper;
+use super::secret_arguments;
 use super::signals::Signals;
 use super::term::Term;
 use crate::base::{Instant, locked};
@@ -32,8 +34,6 @@ use crate::records::RunOutcome;
 pub(crate) const KEEPER_ALLOWANCE: Duration = Duration::from_millis(500);
 /// How long to try to kill what is left. Only a process that waits for a device, or of another user, takes longer.
 const KILL_LIMIT: Duration = Duration::from_secs(10);
-/// How long a run waits for a slow reader to take the rest of its standard output, which is about what a pipe holds.
-const READER_LIMIT: Duration = Duration::from_secs(60);
 
 /// A start needs several more open files than a run, so jobs that are due together take turns.
 static STARTING: Mutex<()> = Mutex::new(());
@@ -92,7 +92,6 @@ impl Supervisor<'_> {
 
         relay.observed.note_final_kill(self.invocation);
         let ending = relay.observed.ending(self.invocation, self.signals, term)?;
-        relay.observed.warn_of_detached_status(ending, self.invocation, self.signals);
         let (ending, output) = match capture {
             Some(capture) => self.finish_output(capture, &mut relay, ending),
             None => (ending, Captured::default()),
@@ -112,9 +111,9 @@ impl Supervisor<'_> {
 
         let is_data = self.invocation.is_stdout_data;
         let mut interruption = None;
-        if !self.invocation.keeps_unread_output || self.signals.ending().is_some() {
+        if is_data && (!self.invocation.keeps_unread_output || self.signals.ending().is_some()) {
             // Any other result is settled, and its notification and the next leader must not wait.
-            if is_data && capture.is_behind() && ending.outcome() == RunOutcome::Succeeded {
+            if capture.is_behind() && ending.outcome() == RunOutcome::Succeeded {
                 report("the command has ended; waiting up to a minute for the reader of its standard output");
                 interruption = relay.wait_while(|| capture.is_behind() && Instant::now() < give_up_at);
             }
@@ -160,6 +159,7 @@ impl Supervisor<'_> {
     ) -> io::Result<(Pid, Option<Capture>)> {
         let invocation = self.invocation;
         let mut keeper = Command::new(own_program()?);
+        secret_arguments::withhold_from(&mut keeper);
 
         for (name, value) in &invocation.env {
             match value {
@@ -179,7 +179,7 @@ impl Supervisor<'_> {
                 "--grace",
                 &duration(invocation.grace),
                 "--linger",
-                &duration(invocation.linger),
+                &duration(invocation.linger.unwrap_or(SHORT_LINGER)),
             ])
             .args(["--warning", &duration(warning)])
             .args(invocation.background.is_some().then_some("--waits-for-background"))

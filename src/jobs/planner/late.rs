@@ -1,12 +1,15 @@
 //! A result that did not reach Redis in its term. The same process records it when it leads again.
+//!
+//! Any leader corrects a success that was recorded before the run had ended.
 
 use std::time::Duration;
 
+use super::ending::RunEnding;
 use super::leading::{NextStep, Work};
 use super::running::run_name;
 use super::state::{DueRun, Effects, Planner};
-use super::writes::{Change, FinishedRun, LateResult, Write};
-use crate::records::{GroupStatus, RunRecord};
+use super::writes::{Change, FinishedRun, LateResult, RunResult, Write};
+use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
 const RECORDED_LATE: &str = "; recorded late";
 
@@ -49,6 +52,37 @@ impl Planner {
         effects.announcements.push(format!("the result of {} was recorded late", run_name(late.run.due)));
         effects.writes.push(Write::LateResult(Box::new(late)));
         Some(next)
+    }
+
+    /// Fails the last run if its term has ended while only its background processes were left. They end with the term.
+    pub(super) fn fail_cut_off_background(
+        record: &GroupStatus,
+        history: &[RunRecord],
+        effects: &mut Effects,
+    ) -> Option<NextStep> {
+        let run = record.last_run.as_ref().filter(|run| run.detail == RunRecord::IN_BACKGROUND)?;
+        let earlier_success = history
+            .iter()
+            .find(|earlier| earlier.outcome == RunOutcome::Succeeded && !earlier.is_same_run(run));
+
+        let detail =
+            format!("{}: names unknown, since their machine crashed or lost Redis", RunEnding::WorkKilled);
+        effects.messages.push(format!("{} failed: {detail}", run_name(run.due)));
+        let result = RunResult { due: run.due, outcome: RunOutcome::Failed, detail, output: String::new() };
+        let finished = FinishedRun {
+            ending: None,
+            result: result.clone(),
+            change: Change::default(),
+            notifies: true,
+            message: None,
+        };
+        effects.writes.push(Write::LateResult(Box::new(LateResult {
+            run: run.clone(),
+            finished,
+            ended_at: run.ended_at.unwrap_or(record.now),
+            last_success: Some(earlier_success.and_then(|earlier| earlier.ended_at)),
+        })));
+        Some(NextStep::Work(Work::Notify(result)))
     }
 
     /// This machine's result for a due time that another one has since tried in vain. It needs a new row, since the last

@@ -118,6 +118,13 @@ impl Planner {
         history: &[RunRecord],
         effects: &mut Effects,
     ) -> NextStep {
+        if self.is_request_cut_off(record) {
+            effects.writes.push(Write::Request);
+            effects.announcements.push("the requested run was cut off, so it starts again".to_owned());
+            // The next decision needs the new record.
+            return NextStep::Sleep(Duration::ZERO);
+        }
+
         let progress = self.restore_progress(record, effects);
         // A term can outlast a loss of the record.
         if !self.term.is_declared || !record.job.is_obeyed_by(record.lease.leader.as_ref()) {
@@ -127,6 +134,9 @@ impl Planner {
 
         let idle_since = *self.term.idle_since.get_or_insert(record.now);
         if let Some(next) = self.record_late(record, effects) {
+            return next;
+        }
+        if let Some(next) = Self::fail_cut_off_background(record, history, effects) {
             return next;
         }
 
@@ -141,7 +151,30 @@ impl Planner {
             }
             DueStep::Wait { done_until } => self.wait(record, done_until, effects),
         };
-        if record.job.is_run_requested { NextStep::Work(Work::Run(None)) } else { without_request }
+        if !record.job.is_run_requested {
+            return without_request;
+        }
+
+        let abandoned =
+            history.iter().take_while(|run| run.due.is_none() && run.outcome == RunOutcome::Abandoned);
+        self.term.is_request_hopeless = abandoned.count() >= MAX_ABANDONED;
+        NextStep::Work(Work::Run(None))
+    }
+
+    /// Whether the last run was a requested one that has to be repeated, and nobody has asked for that yet.
+    ///
+    /// Call it before the job is declared. A run without a due time may also be that of a plain `run` in this group, but
+    /// such an instance declares no schedule.
+    fn is_request_cut_off(&self, record: &GroupStatus) -> bool {
+        let Some(run) = &record.last_run else { return false };
+        let was_requested =
+            run.due.is_none() && record.job.declared.as_ref().is_some_and(|(_, id)| *id == run.instance);
+        let is_cut_off = matches!(run.outcome, RunOutcome::Interrupted | RunOutcome::Abandoned);
+        let has_late_result = self.memory.unrecorded.as_ref().is_some_and(|late| late.run.is_same_run(run));
+        let was_removed_since = self.definition.listing.since > Some(run.started_at);
+        let is_settled = has_late_result || was_removed_since || record.job.is_abort_requested;
+
+        was_requested && is_cut_off && !is_settled && !record.job.is_run_requested
     }
 
     /// Returns the progress in the record. If Redis has lost that, this machine writes back what it knows.

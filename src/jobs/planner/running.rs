@@ -43,8 +43,11 @@ impl Planner {
             // Earlier successes say when this run counts as hung.
             self.term.run.hangs_after.is_none() && record.now > last_run.started_at + HUNG_AT_LEAST
         } else {
-            // Earlier attempts at an open due time say whether it has a retry left.
+            // They say whether an open due time has a retry left, whether a run is hopeless, and which success came before
+            // one that is taken back.
             last_run.due > record.last_due
+                || record.job.is_run_requested && last_run.outcome == RunOutcome::Abandoned
+                || last_run.detail == RunRecord::IN_BACKGROUND
         }
     }
 
@@ -74,9 +77,8 @@ impl Planner {
             known.unfinished = due;
         }
 
-        if let Some(run) = planned
-            && let Some(finished) = self.unrecorded_result(run).or_else(|| self.give_up_if_hopeless(run))
-        {
+        let unrecorded = planned.and_then(|run| self.unrecorded_result(run));
+        if let Some(finished) = unrecorded.or_else(|| self.give_up_if_hopeless(planned)) {
             return Start::OnlyRecord(finished);
         }
 
@@ -141,9 +143,7 @@ impl Planner {
             result.outcome = RunOutcome::Failed;
         }
         let is_failure = ending.is_failure() || kills_its_keeper;
-        // After a detached command's failure, the due time may be recorded as done since its shell succeeded.
-        let can_retry = run.planned.is_some_and(|planned| planned.has_retry)
-            && !matches!(ending, RunEnding::DetachedFailed(_));
+        let can_retry = run.planned.is_some_and(|planned| planned.has_retry) && !ending.is_final_failure();
 
         let due_outcome = if result.outcome == RunOutcome::Interrupted {
             DueOutcome::Repeat
@@ -175,13 +175,13 @@ impl Planner {
         }
     }
 
-    /// The failure to record instead of a run, if the due time has lost its machine [`MAX_ABANDONED`] times.
-    fn give_up_if_hopeless(&self, run: DueRun) -> Option<FinishedRun> {
-        if !run.is_hopeless {
+    /// The failure to record instead of a run, if its due time or request has lost its machine [`MAX_ABANDONED`] times.
+    fn give_up_if_hopeless(&self, planned: Option<DueRun>) -> Option<FinishedRun> {
+        if !planned.map_or(self.term.is_request_hopeless, |run| run.is_hopeless) {
             return None;
         }
 
-        let due = Some(run.due);
+        let due = planned.map(|run| run.due);
         let detail =
             format!("{}, because {MAX_ABANDONED} runs lost their machine or Redis", RunRecord::GIVEN_UP);
         Some(FinishedRun {
@@ -189,7 +189,7 @@ impl Planner {
             message: Some(format!("{} failed: {detail}", run_name(due))),
             notifies: true,
             result: RunResult { due, outcome: RunOutcome::Failed, detail, output: String::new() },
-            change: self.completion(run),
+            change: planned.map(|run| self.completion(run)).unwrap_or_default(),
         })
     }
 
@@ -255,8 +255,7 @@ impl Planner {
         }
 
         let what = match due_outcome {
-            DueOutcome::Repeat if result.due.is_some() => "was interrupted and will be repeated",
-            DueOutcome::Repeat => "was interrupted",
+            DueOutcome::Repeat => "was interrupted and will be repeated",
             DueOutcome::Retry => &format!(
                 "failed, and is retried in {}",
                 format_duration(self.definition.timetable.retry_delay)

@@ -98,6 +98,8 @@ pub(super) struct TermState {
     pub(super) is_announced: bool,
     /// Whether the wait for another name of the job has been printed.
     pub(super) has_waited: bool,
+    /// Whether the requested run has lost its machine too often to be started again.
+    pub(super) is_request_hopeless: bool,
     pub(super) run: RunWatch,
 }
 

@@ -21,6 +21,8 @@ pub(crate) enum Write {
     Progress(Change),
     LateResult(Box<LateResult>),
     Pause(Pause),
+    /// Ask for a run, as an operator does.
+    Request,
     /// Mark the run in progress as hung.
     Hung,
     /// Note that `--notify` hears of the undone work now.

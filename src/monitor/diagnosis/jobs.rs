@@ -313,7 +313,7 @@ pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
     };
     let summary = format!("Job {} left processes behind on {}", group.name(), instance_name(&run.instance));
     let advice = "If their work matters, run them in the foreground. If not, end them in the job, or accept this \
-                  with taskrunner cron --linger 3s, which limits the background processes of every job in the file.";
+                  with --linger 3s. In a crontab, that limits the background processes of every job.";
     Some(
         Problem::warning(ProblemKind::LeftoverProcesses, summary)
             .since(run.ended_at)

@@ -4,5 +4,7 @@ mod command_line;
 pub(crate) mod cron;
 mod demo;
 mod oversized;
+#[cfg(target_os = "linux")]
+mod process_list;
 mod resign;
 pub(crate) mod run_command;

@@ -22,7 +22,7 @@ fn a_line_that_unlocks_in_a_trap_works_on_every_run_although_its_helper_stays() 
         job.control("run");
         job.fleet.wait_for_lines("out", 2);
         machine.prints("terminating \"sleep\"");
-        assert_eq!(job.fleet.read("notified"), "", "{shell}");
+        assert!(job.fleet.read("notified").contains("leftover processes were terminated"), "{shell}");
     }
 }
 
@@ -48,7 +48,8 @@ fn the_lock_is_free_however_the_helper_is_stopped() {
         let job = due("sh", options, LOCKING, "trap '' TERM; echo $$ > helper; exec sleep 600");
         let machine = job.start("first", &["--ttl", "4s", "--grace", "0", "--finish", "0"]);
         let helper = format!("/proc/{}", job.fleet.wait_for_lines("helper", 1)[0]);
-        job.wait_for_runs(&[Succeeded]);
+        // Its shell has succeeded. The timeout may have stopped the helper already.
+        wait_until(|| job.status().last_run.is_some_and(|run| run.ended_at.is_some()));
 
         match ending {
             "stop" => machine.signal(Signal::TERM),

@@ -1,5 +1,6 @@
 //! A command exits with 0 and leaves a process behind, and something else starts `run` again. It may be a healthy job under
-//! cron, or a service that daemonizes under a supervisor. Both count as done, and the log names the process.
+//! cron, or a service that daemonizes under a supervisor. With `--linger`, both count as done, and the log names the
+//! process.
 
 use harness::command_line::taskrunner;
 use harness::{Process, Server};

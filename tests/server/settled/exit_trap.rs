@@ -3,7 +3,7 @@
 
 use harness::electors::{expire, side_by_side};
 use rustix::process::Signal;
-use taskrunner::election::RunOutcome::Succeeded;
+use taskrunner::election::RunOutcome::Failed;
 
 use super::background_stops::{SHELLS, left_running};
 
@@ -15,13 +15,14 @@ fn stop_with(shell: &str, traps: &str) -> (String, bool) {
     let (job, mut machine) = left_running(shell, &format!("mkdir lock; {traps}; sh job.sh &"), HELPER, "1h");
     machine.signal(Signal::TERM);
     machine.wait();
-    job.wait_for_runs(&[Succeeded]);
+    // The helper had to be stopped.
+    job.wait_for_runs(&[Failed]);
     (machine.stderr(), job.fleet.dir.path().join("lock").exists())
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_trap_that_fails_is_logged_once_and_the_run_stays_a_success() {
+fn a_trap_that_fails_is_logged_once() {
     // `kill` succeeds until the shell has reaped the helper, so these traps first wait for that.
     let traps = [
         "set -e; trap 'wait; kill $!; rmdir lock' EXIT",

@@ -37,7 +37,7 @@ fn attempts(journal: &mut Journal<String>) -> Vec<Attempt> {
 }
 
 #[test]
-fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
+fn each_due_time_completes_and_starts_again_only_after_a_kill() {
     let (due_times, faults) = rounds((300, 100), (6, 4));
     let seed: u64 = rand::random();
     eprintln!("schedule: seed {seed}");
@@ -65,7 +65,7 @@ fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
         });
     };
     let mut machines = [start(), start(), start()];
-    // The machines that were killed or restarted. A restarted one gets a new number.
+    // The machines that were killed. A restart lets the run finish, so it excuses no repeat.
     let mut interrupted = BTreeSet::new();
     for fault in 0..faults {
         wait_for_due_time(&mut journal, 1 + fault * due_times / faults);
@@ -78,7 +78,7 @@ fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
         for machine in machines.iter_mut().take(if is_kill { 1 } else { 3 }) {
             machine.1.signal(if is_kill { Signal::KILL } else { Signal::TERM });
             machine.1.wait();
-            interrupted.insert(machine.0);
+            interrupted.extend(is_kill.then_some(machine.0));
             *machine = start();
         }
     }
@@ -104,7 +104,7 @@ fn each_due_time_completes_and_starts_again_only_after_an_interruption() {
                 [" was interrupted and will be repeated: the instance no longer leads", " may be repeated"]
                     .iter()
                     .any(|message| messages.contains(&format!("{}{message}", run.due)));
-            assert!(was_stopped || lost_lease, "{runs:?} started again without an interruption");
+            assert!(was_stopped || lost_lease, "{runs:?} started again without a kill");
             repeats += 1;
             stalls += usize::from(!was_stopped);
         }

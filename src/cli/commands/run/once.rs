@@ -27,6 +27,7 @@ pub(crate) fn run(
         // The period is recorded first: without that write, another machine repeats the run.
         let ending = executor.run_unscheduled(&term, &mut recorder, |ending| {
             let is_done = ending.outcome() == RunOutcome::Succeeded
+                || ending.is_final_failure()
                 || ending.is_failure() && options.on_failure == OnFailure::Skip;
             if let Some(period) = period.filter(|_| is_done)
                 && let Err(error) = period.0.record(&term.leadership)

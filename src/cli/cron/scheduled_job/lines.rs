@@ -60,7 +60,7 @@ impl ScheduledJob {
 fn with_details(message: &str, run: &ActiveRun<'_>, ending: Option<RunEnding>) -> String {
     let took = match (ending, run.succeeded_at()) {
         // As in the history, processes that had to be stopped do not count.
-        (Some(RunEnding::Lingered(_)), Some(at)) => span(run.record.started_at, at),
+        (Some(RunEnding::Lingered(_) | RunEnding::WorkKilled), Some(at)) => span(run.record.started_at, at),
         _ => duration(run.start.elapsed()),
     };
     format!("{message} ({}, took {took})", describe_attempt(run))

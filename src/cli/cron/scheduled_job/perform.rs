@@ -165,11 +165,10 @@ impl ScheduledJob {
                 "the run due at {} may be repeated, because its result could not be recorded",
                 rfc3339(run.due)
             )),
-            // A requested run is never repeated, so it is over.
             None => {
                 self.say(&format!(
                     "the requested run has ended ({}), but that could not be recorded; \
-                     it counts as abandoned until this process leads again",
+                     it is repeated if another machine leads next",
                     finished.result.detail
                 ));
                 self.conclude(finished);
@@ -256,12 +255,12 @@ fn record_interruption(
 fn result_change<'a>(active: &ActiveRun<'a>, finished: &'a FinishedRun) -> JobChange<'a> {
     let ended_at = match finished.ending {
         // Processes that had to be stopped say nothing about how long the job takes.
-        Some(RunEnding::Lingered(_)) => active.succeeded_at(),
+        Some(RunEnding::Lingered(_) | RunEnding::WorkKilled) => active.succeeded_at(),
         _ => None,
     };
     let last_success = match finished.ending {
         // The watch may have recorded this run as a success, which is taken back.
-        Some(RunEnding::DetachedFailed(_)) => active.earlier_success(),
+        Some(ending) if ending.is_final_failure() => active.earlier_success(),
         _ => None,
     };
 

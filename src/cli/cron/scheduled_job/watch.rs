@@ -111,7 +111,7 @@ impl ScheduledJob {
             && status.now >= succeeded_at + RECORD_AFTER
             && background.detached_failure.get().is_none()
         {
-            // Kept to take this success back if the command before the final `&` fails later.
+            // Kept to take this success back if the background processes fail or have to be stopped.
             background.earlier_success.get_or_init(|| status.last_success);
             let ended = EndedRun {
                 run: run.record,

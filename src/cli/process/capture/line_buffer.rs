@@ -1,36 +1,62 @@
-//! Buffers the lines of a crontab's jobs, so that no job depends on whoever reads them.
+//! Buffers the lines of a crontab's jobs, so that a slow reader loses none and holds up only the jobs that print much.
+//!
+//! A reader that takes nothing for [`READER_LIMIT`] holds up no job. Only then are lines dropped, once the buffer is full.
 
 use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::os::fd::BorrowedFd;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::passage::{Passage, write_all};
 use crate::base::{Instant, locked, named_thread};
+use crate::cli::output::report_repeated;
 
-const MAX_BYTES: usize = 4 << 20;
+/// How long to wait for a reader that takes nothing.
+pub(crate) const READER_LIMIT: Duration = Duration::from_secs(60);
+const MAX_BYTES: usize = 64 << 20;
 /// The memory that a line takes besides its text.
 const LINE_OVERHEAD: usize = 96;
-/// No job waits for a reader that is further behind than this.
+/// The end of a run does not wait for a reader that is further behind than this.
 const MAX_LAG: Duration = Duration::from_secs(1);
 
+/// How much of the buffer a line may use before it waits for the reader.
+#[derive(Clone, Copy)]
+pub(super) enum Room {
+    /// A quarter, which leaves the rest to the other jobs.
+    Shared,
+    All,
+}
+
 pub(super) struct LineBuffer {
+    /// Names the stream in a message.
+    name: &'static str,
     state: Mutex<Buffered>,
     changed: Condvar,
 }
 
 struct Buffered {
-    /// Each with the time of its arrival. A line stays until it is written.
-    lines: VecDeque<(Instant, Vec<u8>)>,
+    /// A line stays until it is written.
+    lines: VecDeque<Line>,
     bytes: usize,
+    /// When the reader last took a line.
+    written_at: Instant,
     has_writer: bool,
 }
 
+struct Line {
+    text: Vec<u8>,
+    arrived_at: Instant,
+    /// Its run's stream, which records a failed write.
+    source: Arc<Passage>,
+}
+
 impl LineBuffer {
-    pub(super) const fn new() -> Self {
-        let state = Mutex::new(Buffered { lines: VecDeque::new(), bytes: 0, has_writer: false });
-        Self { state, changed: Condvar::new() }
+    pub(super) const fn new(name: &'static str) -> Self {
+        let state =
+            Buffered { lines: VecDeque::new(), bytes: 0, written_at: Instant::ORIGIN, has_writer: false };
+        Self { name, state: Mutex::new(state), changed: Condvar::new() }
     }
 
     /// Starts the thread that writes the lines, unless it is running.
@@ -38,78 +64,112 @@ impl LineBuffer {
         let mut state = locked(&self.state);
         if !state.has_writer {
             let target = File::from(target.try_clone_to_owned()?);
-            named_thread("tr-lines").spawn(move || self.write_to(target))?;
+            named_thread("tr-lines").spawn(move || self.write_to(&target))?;
             state.has_writer = true;
         }
         Ok(())
     }
 
-    /// Returns false if the line was dropped.
-    pub(super) fn push(&self, line: Vec<u8>) -> bool {
-        let mut state = self.wait_while(|state| state.bytes >= MAX_BYTES);
+    /// Waits until the line has room, unless the reader hangs. Returns false if the line was dropped.
+    pub(super) fn push(&self, text: Vec<u8>, source: &Arc<Passage>, room: impl Fn() -> Room) -> bool {
+        let mut state = self.wait(|state| state.hangs_at().filter(|_| state.bytes >= room().bytes()));
         let has_room = state.bytes < MAX_BYTES;
         if has_room {
-            state.bytes += line.capacity() + LINE_OVERHEAD;
-            state.lines.push_back((Instant::now(), line));
+            state.bytes += text.capacity() + LINE_OVERHEAD;
+            state.lines.push_back(Line { text, arrived_at: Instant::now(), source: Arc::clone(source) });
             self.changed.notify_all();
         }
         has_room
     }
 
+    /// Makes each [`push`](Self::push) that is waiting ask for its room again.
+    pub(super) fn wake(&self) {
+        // With the lock, no push is between its check and its wait.
+        let _state = locked(&self.state);
+        self.changed.notify_all();
+    }
+
     /// Waits until the lines so far are written, or the reader is too far behind.
     pub(super) fn flush(&self) {
         let called_at = Instant::now();
-        drop(self.wait_while(|state| state.lines.front().is_some_and(|(at, _)| *at <= called_at)));
+        drop(self.wait(|state| {
+            let oldest = state.lines.front()?.arrived_at;
+            (oldest <= called_at).then(|| oldest + MAX_LAG)
+        }));
     }
 
-    /// Waits however far behind the reader is. Returns how many lines are left.
-    pub(super) fn flush_within(&self, limit: Duration) -> usize {
-        let waited =
-            self.changed.wait_timeout_while(locked(&self.state), limit, |state| !state.lines.is_empty());
-        waited.unwrap_or_else(PoisonError::into_inner).0.lines.len()
+    /// Whether lines are left, and their reader does not hang.
+    pub(super) fn is_draining(&self) -> bool {
+        locked(&self.state).hangs_at().is_some_and(|at| Instant::now() < at)
     }
 
-    fn wait_while(&self, waits: impl Fn(&Buffered) -> bool) -> MutexGuard<'_, Buffered> {
+    pub(super) fn len(&self) -> usize {
+        locked(&self.state).lines.len()
+    }
+
+    /// Waits for as long as `until` returns a time in the future.
+    fn wait(&self, until: impl Fn(&Buffered) -> Option<Instant>) -> MutexGuard<'_, Buffered> {
         let mut state = locked(&self.state);
-        while waits(&state)
-            && let Some(left) =
-                state.lines.front().and_then(|(at, _)| (*at + MAX_LAG).checked_duration_since(Instant::now()))
-        {
+        while let Some(left) = until(&state).and_then(|at| at.checked_duration_since(Instant::now())) {
             state = self.changed.wait_timeout(state, left).unwrap_or_else(PoisonError::into_inner).0;
         }
         state
     }
 
-    fn write_to(&self, mut target: File) {
+    fn write_to(&self, target: &File) {
         loop {
             let state = self.changed.wait_while(locked(&self.state), |state| state.lines.is_empty());
-            let line = std::mem::take(&mut state.unwrap_or_else(PoisonError::into_inner).lines[0].1);
-            // A closed log must not fail the job.
-            target.write_all(&line).ok();
+            let mut state = state.unwrap_or_else(PoisonError::into_inner);
+            let text = std::mem::take(&mut state.lines[0].text);
+            let source = Arc::clone(&state.lines[0].source);
+            drop(state);
+
+            // A log must not fail the job. The run's record names the loss too, since the message may share the full disk.
+            if let Err(error) = write_all(target, &text) {
+                source.lose(&error.to_string());
+                let message =
+                    format!("cannot write the jobs' output to {}, so it is incomplete: {error}", self.name);
+                report_repeated(&message, &message);
+            }
+
             let mut state = locked(&self.state);
             state.lines.pop_front();
-            state.bytes -= line.capacity() + LINE_OVERHEAD;
+            state.bytes -= text.capacity() + LINE_OVERHEAD;
+            state.written_at = Instant::now();
             self.changed.notify_all();
         }
     }
 }
 
+impl Room {
+    fn bytes(self) -> usize {
+        match self {
+            Self::Shared => MAX_BYTES / 4,
+            Self::All => MAX_BYTES,
+        }
+    }
+}
+
+impl Buffered {
+    /// When the reader counts as hanging, unless it takes a line before. `None` if it has taken all.
+    fn hangs_at(&self) -> Option<Instant> {
+        Some(self.lines.front()?.arrived_at.max(self.written_at) + READER_LIMIT)
+    }
+}
+
 #[cfg(test)]
 mod tests {
-    use std::os::fd::AsFd;
-    use std::thread;
-
     use super::*;
 
     #[test]
-    fn the_last_flush_waits_for_a_reader_that_is_far_behind() {
-        static BUFFER: LineBuffer = LineBuffer::new();
-        let (mut reader, writer) = io::pipe().expect("a pipe");
-        BUFFER.push(vec![b'x'; 2 << 20]);
-        locked(&BUFFER.state).lines[0].0 = Instant::ORIGIN;
-        BUFFER.start(writer.as_fd()).expect("it starts");
-        assert_eq!(BUFFER.flush_within(Duration::from_millis(1)), 1);
-        thread::spawn(move || io::copy(&mut reader, &mut io::sink()));
-        assert_eq!(BUFFER.flush_within(Duration::from_secs(30)), 0);
+    fn a_reader_that_hangs_holds_up_no_job_and_loses_only_what_has_no_room() {
+        let buffer = LineBuffer::new("a pipe");
+        let push = || buffer.push(vec![0; Room::Shared.bytes()], &Arc::default(), || Room::Shared);
+        assert!(push() && buffer.is_draining());
+
+        locked(&buffer.state).lines[0].arrived_at = Instant::now().saturating_sub(READER_LIMIT);
+        // Each line takes a quarter of the buffer.
+        assert_eq!([(); 4].map(|()| push()), [true, true, true, false]);
+        assert!(!buffer.is_draining());
     }
 }

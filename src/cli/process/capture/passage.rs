@@ -1,4 +1,4 @@
-//! Passes a stream of `run --capture` on unchanged, and knows whether all of it has arrived.
+//! One captured stream of a run. It knows whether all of it has arrived, and for `run --capture` passes it on unchanged.
 
 use std::fs::File;
 use std::io::{self, PipeReader, Read, Write};
@@ -18,7 +18,8 @@ pub(super) struct Passage {
     /// Whether a loss is printed at once. A service's run may not end for months.
     is_data: bool,
     has_pending_bytes: AtomicBool,
-    /// Why some of it was lost. Nothing is written after that, since a gap is harder to notice than a missing end.
+    has_command_ended: AtomicBool,
+    /// Why some of it was lost. [`copy`](Self::copy) writes nothing after that, since a gap is harder to notice than a missing end.
     loss: OnceLock<String>,
 }
 
@@ -54,6 +55,14 @@ impl Passage {
         self.loss.get().is_none() && self.has_pending_bytes.load(Ordering::SeqCst)
     }
 
+    pub(super) fn note_command_end(&self) {
+        self.has_command_ended.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn has_command_ended(&self) -> bool {
+        self.has_command_ended.load(Ordering::SeqCst)
+    }
+
     pub(super) fn drop_unread(&self) {
         if self.is_behind() {
             self.lose("nobody read it in time");
@@ -65,7 +74,7 @@ impl Passage {
         self.loss.get().cloned()
     }
 
-    fn lose(&self, reason: &str) {
+    pub(super) fn lose(&self, reason: &str) {
         if self.loss.set(reason.to_owned()).is_ok() && self.is_data {
             report(&format!("cannot pass the command's standard output on, so it is incomplete: {reason}"));
         }
@@ -73,7 +82,7 @@ impl Passage {
 }
 
 /// Like [`Write::write_all`], but also waits for a file that another process has made non-blocking.
-fn write_all(mut target: &File, mut bytes: &[u8]) -> io::Result<()> {
+pub(super) fn write_all(mut target: &File, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match target.write(bytes) {
             Ok(0) => return Err(io::ErrorKind::WriteZero.into()),

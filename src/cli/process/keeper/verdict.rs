@@ -1,7 +1,7 @@
 //! Decides a run's result from what the keeper has seen. It does no I/O and reads no clock.
 //!
-//! A [detached](crate::cli::process::detached) command's failure counts, unless our stop began while that command was running.
-//! If a signal has hidden its status, or the line's own trap may have caused or accepted it, that is only logged.
+//! A [detached](crate::cli::process::detached) command's failure counts, whoever has signalled it. There are two exceptions:
+//! the line's trap may accept it, and if our stop has ended the command, it counts as a leftover process instead.
 
 #[cfg(test)]
 mod tests;
@@ -9,15 +9,7 @@ mod tests;
 use std::os::unix::process::ExitStatusExt;
 use std::process::ExitStatus;
 
-use signal_hook::consts::SIGHUP;
-
 use crate::cli::process::protocol::{Cause, Message, Report};
-use crate::cli::process::signals::STOP_SIGNALS;
-
-/// A shell shows a death by a signal as this plus the signal's number.
-const SIGNAL_BASE: i32 = 128;
-/// ksh93 adds this instead.
-const KSH_SIGNAL_BASE: i32 = 256;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Observation {
@@ -25,16 +17,8 @@ pub(crate) enum Observation {
     Detached,
     /// The keeper has reaped the command that it started, which may be such a shell.
     Exited(ExitStatus),
-    /// The shell's `wait` has returned this. Its `EXIT` trap comes next.
-    Waited(ExitStatus),
-    /// The same, after a stop signal has reached the shell.
-    WaitedAfterSignal(ExitStatus),
-    /// The detached command has outlived its shell, so the keeper has reaped it.
-    Orphaned(ExitStatus),
-    /// The same, after a trap of the line has run. That may have ended the command on purpose.
-    OrphanedAfterTrap(ExitStatus),
-    /// A stop signal has reached the run's processes. Before our stop, somebody else has sent it.
-    Signalled,
+    /// The shell's `wait` has returned this, or the keeper has reaped a detached command that outlived its shell.
+    DetachedEnded(ExitStatus),
     /// The keeper is about to stop the run. Only the first stop counts.
     Stop { cause: Cause, has_detached_ended: bool },
 }
@@ -44,7 +28,6 @@ pub(crate) struct Verdict {
     status: Option<ExitStatus>,
     is_shell_waiting: bool,
     stop: Option<Cause>,
-    has_foreign_signal: bool,
     detached: DetachedResult,
     /// What the supervisor was last told.
     sent: DetachedResult,
@@ -56,11 +39,7 @@ enum DetachedResult {
     Unknown,
     Succeeded,
     Failed(ExitStatus),
-    /// Only the supervisor knows whether that signal was part of its own stop.
-    FailedAfterSignal(ExitStatus),
-    /// It has died of a signal that ended its shell too. After its own `kill 0`, a healthy script looks the same.
-    Hidden(ExitStatus),
-    /// A trap of the line has accepted the failure, or may have caused it.
+    /// A trap of the line has accepted the failure.
     Excused(ExitStatus),
     /// Our stop may have caused its status.
     Stopped,
@@ -75,25 +54,11 @@ impl Verdict {
             }
             Observation::Exited(status) if self.is_shell_waiting => self.shell_exited(status),
             Observation::Exited(status) => self.status = Some(status),
-            // A line's own trap for our stop signal makes `wait` return that signal, in place of the command's status.
-            Observation::Waited(status) if self.stop.is_some() && is_stop_signal(status) => {}
-            Observation::Waited(status) => self.detached_ended(status, DetachedResult::Failed),
-            Observation::WaitedAfterSignal(status) | Observation::Orphaned(status) => {
-                let result = if is_killed(status) {
-                    DetachedResult::Hidden
-                } else if self.is_only_signal_ours() {
-                    // The command had ended before that signal.
-                    DetachedResult::Failed
-                } else {
-                    DetachedResult::FailedAfterSignal
-                };
-                self.detached_ended(status, result);
+            Observation::DetachedEnded(_) if !self.wants_detached_status() => {}
+            Observation::DetachedEnded(status) if status.success() => {
+                self.detached = DetachedResult::Succeeded;
             }
-            Observation::OrphanedAfterTrap(status) => {
-                let result = if is_killed(status) { DetachedResult::Hidden } else { DetachedResult::Excused };
-                self.detached_ended(status, result);
-            }
-            Observation::Signalled => self.has_foreign_signal |= self.stop.is_none(),
+            Observation::DetachedEnded(status) => self.detached = DetachedResult::Failed(status),
             Observation::Stop { .. } if self.stop.is_some() => {}
             Observation::Stop { cause, has_detached_ended } => {
                 self.stop = Some(cause);
@@ -118,25 +83,17 @@ impl Verdict {
         self.detached == DetachedResult::Unknown
     }
 
-    /// Whether our stop has begun, and nobody else has signalled the run before that.
-    pub(crate) fn is_only_signal_ours(&self) -> bool {
-        self.stop.is_some() && !self.has_foreign_signal
-    }
-
-    /// Returns the detached command's failure, or the reason why it does not count, if that is news.
+    /// Returns the detached command's failure, or that the trap has accepted it, if that is news.
     ///
     /// It waits for the `EXIT` trap, so that the notification has all of the output. A stop ends that wait, since the
-    /// keeper may be killed together with the trap. A failure after a signal does not wait, or the supervisor would take a
-    /// later stop for its cause. The trap can still accept such an early failure, so the last message counts.
+    /// keeper may be killed together with the trap. The trap can still accept such an early failure, so the last message
+    /// counts.
     pub(super) fn take_failure(&mut self) -> Option<Message> {
-        let is_urgent = self.stop.is_some() || matches!(self.detached, DetachedResult::FailedAfterSignal(_));
-        if self.sent == self.detached || self.is_shell_waiting && !is_urgent {
+        if self.sent == self.detached || self.is_shell_waiting && self.stop.is_none() {
             return None;
         }
         let message = match self.detached {
             DetachedResult::Failed(status) => Message::DetachedFailed(status),
-            DetachedResult::FailedAfterSignal(status) => Message::DetachedFailedAfterSignal(status),
-            DetachedResult::Hidden(status) => Message::DetachedHidden(status),
             DetachedResult::Excused(status) => Message::DetachedExcused(status),
             DetachedResult::Unknown | DetachedResult::Succeeded | DetachedResult::Stopped => return None,
         };
@@ -149,44 +106,19 @@ impl Verdict {
         Report::Ended { status: self.status.unwrap_or_default(), cause: self.stop.unwrap_or(Cause::Exit) }
     }
 
-    fn detached_ended(&mut self, status: ExitStatus, failed: fn(ExitStatus) -> DetachedResult) {
-        if self.wants_detached_status() {
-            self.detached = if status.success() { DetachedResult::Succeeded } else { failed(status) };
-        }
-    }
-
     /// The shell has the last word: its trap may call `exit`, and without `/proc` it reports nothing else.
     ///
     /// It exits with the status of a failure that it has reported, so a 0 is the trap's choice.
     fn shell_exited(&mut self, status: ExitStatus) {
         self.is_shell_waiting = false;
         self.detached = match (status.code(), self.detached) {
-            (Some(0), DetachedResult::Failed(failure) | DetachedResult::FailedAfterSignal(failure)) => {
-                DetachedResult::Excused(failure)
-            }
-            (Some(0) | None, result) | (_, result @ DetachedResult::FailedAfterSignal(_)) => result,
+            (Some(0), DetachedResult::Failed(failure)) => DetachedResult::Excused(failure),
+            (Some(0) | None, result) => result,
             // Our stop may have made the trap fail.
             (Some(_), result) if self.stop.is_some() => result,
             (Some(_), _) => DetachedResult::Failed(status),
         };
     }
-}
-
-/// A shell pattern for the statuses that do not count after somebody else's signal.
-pub(crate) fn hidden_codes() -> String {
-    let signals = STOP_SIGNALS.into_iter().chain([SIGHUP]);
-    let deaths = signals.flat_map(|signal| [SIGNAL_BASE + signal, KSH_SIGNAL_BASE + signal]);
-    Vec::from_iter(deaths.map(|code| code.to_string())).join(" | ")
-}
-
-fn is_stop_signal(status: ExitStatus) -> bool {
-    status.code().is_some_and(|code| STOP_SIGNALS.contains(&(code - SIGNAL_BASE)))
-}
-
-/// Whether it has died of a signal that asks a process to end. A crash or an out-of-memory kill is a failure.
-fn is_killed(status: ExitStatus) -> bool {
-    let signal = status.signal().or(status.code().map(|code| code - SIGNAL_BASE));
-    signal.is_some_and(|signal| signal == SIGHUP || STOP_SIGNALS.contains(&signal))
 }
 
 pub(crate) fn exit_code(code: u8) -> ExitStatus {

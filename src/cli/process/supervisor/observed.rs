@@ -16,12 +16,11 @@ use crate::cli::process::protocol::{Cause, Message, Report};
 use crate::cli::process::signals::Signals;
 use crate::cli::process::term::Term;
 use crate::election::Reason;
-use crate::jobs::planner::RunEnding;
+use crate::jobs::planner::{CHILD_TERMINATED, RunEnding};
+use crate::records::are_agents;
 
 /// A service manager that signals all processes may reach the command this much earlier than this process.
 const SIGNAL_SKEW: Duration = Duration::from_millis(100);
-/// The exit code of a shell whose child has died of SIGTERM.
-const CHILD_TERMINATED: i32 = 128 + SIGTERM;
 
 #[derive(Default)]
 pub(super) struct Observed {
@@ -31,14 +30,8 @@ pub(super) struct Observed {
     pub(super) stopped_as: Option<RunEnding>,
     /// The names of the processes that outlived the command and were stopped.
     pub(super) leftovers: Option<String>,
-    /// The result of the command before a crontab line's final `&`, if that has failed by itself.
-    detached_failure: Option<ExitStatus>,
-    /// Whether that failure followed a signal that may be part of a service manager's stop.
-    is_failure_signalled: bool,
-    /// When that is ruled out, unless this process has got a stop signal too.
-    judge_at: Option<Instant>,
-    /// Why a status of that command does not count as a failure.
-    detached_warning: Option<String>,
+    /// How the run ends because of the command before a crontab line's final `&`, if that has not succeeded.
+    detached_failure: Option<RunEnding>,
     /// Whether the waiting shell has an `EXIT` trap that has not ended.
     is_trap_pending: bool,
     /// Why the system did not start the command.
@@ -66,29 +59,18 @@ impl Observed {
             }
             Message::Leftovers(names) => self.leftovers = Some(names),
             Message::DetachedFailed(status) => {
-                self.detached_failure = Some(status);
-                self.is_failure_signalled = status.code() == Some(CHILD_TERMINATED);
+                self.detached_failure = Some(RunEnding::DetachedFailed(status));
             }
-            Message::DetachedFailedAfterSignal(status) => {
-                self.detached_failure = Some(status);
-                self.is_failure_signalled = true;
-                self.judge_at = Some(Instant::now() + SIGNAL_SKEW);
-            }
-            Message::DetachedHidden(status) => {
-                self.detached_warning = Some(format!(
-                    "a signal has hidden the status of the command before the final & ({}), so the run does not count \
-                     as failed; if the script calls \"kill 0\", write: trap 'trap \"\" TERM; kill 0' EXIT",
-                    RunEnding::Exited(status)
-                ));
-            }
+            Message::DetachedUnknown => self.detached_failure = Some(RunEnding::DetachedUnknown),
             Message::DetachedExcused(status) => {
                 self.detached_failure = None;
-                self.detached_warning = Some(format!(
-                    "the command before the final & ended with {}, but the run does not count as failed, since the \
-                     line's trap exited with 0 or may have stopped the command; to fail the run, end the trap with \
-                     another status",
+                let message = format!(
+                    "{}the command before the final & ended with {}, but the run does not count as failed, since the \
+                     line's trap exited with 0; to fail the run, end the trap with another status",
+                    invocation.message_prefix(),
                     RunEnding::Exited(status)
-                ));
+                );
+                report_repeated(&message, &message);
             }
             Message::TrapSet => self.is_trap_pending = true,
             Message::TrapEnded(status) => {
@@ -106,56 +88,19 @@ impl Observed {
             Message::Report(report) => self.report = Some(report),
         }
 
-        // A notification cannot be taken back, so it waits while a stop or the trap may still excuse the failure.
+        // A notification cannot be taken back, so it waits while the trap may still excuse the failure.
         if let Some(background) = &invocation.background
-            && let Some(status) = self.detached_failure
-            && !self.is_failure_signalled
+            && let Some(RunEnding::DetachedFailed(status)) = self.detached_failure
             && !self.is_trap_pending
         {
             background.detached_failure.get_or_init(|| ShellExit { status, at: Instant::now() });
         }
     }
 
-    /// Makes a failure after a signal final if no stop has come with it, so that other processes do not delay its alert and
-    /// a later stop does not erase it. Returns when to call this again.
-    pub(super) fn judge_signalled_failure(&mut self, invocation: &Invocation, signals: &Signals) -> Instant {
-        if self.judge_at.take_if(|at| Instant::now() >= *at).is_some()
-            && !signals.may_be_stopping()
-            && let Some(status) = self.detached_failure
-        {
-            self.note(Message::DetachedFailed(status), invocation);
-        }
-        self.judge_at.unwrap_or(Instant::NEVER)
-    }
-
     /// Takes note that the supervisor has killed what was left. That includes the keeper, which can no longer report the trap.
     pub(super) fn note_final_kill(&mut self, invocation: &Invocation) {
         if self.is_trap_pending {
             self.note(Message::TrapEnded(ExitStatus::from_raw(SIGKILL)), invocation);
-        }
-    }
-
-    /// Logs a status that does not count as a failure. A stop explains a death by its signal, but not every other status.
-    pub(super) fn warn_of_detached_status(
-        &self,
-        ending: RunEnding,
-        invocation: &Invocation,
-        signals: &Signals,
-    ) {
-        let warning = match self.detached_failure {
-            Some(status) if status.code() == Some(CHILD_TERMINATED) => None,
-            Some(status) => (ending != RunEnding::DetachedFailed(status)).then(|| {
-                format!(
-                    "the command before the final & ended with {} after a signal, but the run does not count as \
-                     failed, since taskrunner is stopping too",
-                    RunEnding::Exited(status)
-                )
-            }),
-            None => self.detached_warning.clone().filter(|_| signals.stop_within(SIGNAL_SKEW).is_none()),
-        };
-        if let Some(warning) = warning {
-            let message = format!("{}{warning}", invocation.message_prefix());
-            report_repeated(&message, &message);
         }
     }
 
@@ -167,41 +112,43 @@ impl Observed {
         term: &Term<'_>,
     ) -> io::Result<RunEnding> {
         let exit = self.command_exit()?;
-        if let Some(status) = self.own_detached_failure(signals) {
-            return Ok(RunEnding::DetachedFailed(status));
+        if let Some(failure) = self.detached_failure {
+            return Ok(failure);
         }
 
         let is_interrupted = is_stopping(exit, signals) && !self.has_finished(exit, invocation);
-        // A shell's success counts even if a stop signal has ended its background processes. Its failure does not.
-        if let Some(shell_status) = self.shell_before_leftovers(exit, invocation)
-            && (shell_status.success() || !is_interrupted)
-        {
-            return Ok(self.lingered(shell_status));
-        }
-        if is_interrupted {
-            return Ok(RunEnding::Stopped(exit.status));
-        }
+        Ok(match self.shell_before_leftovers(exit, invocation) {
+            // Once a crontab's shell has succeeded, nothing may get the run repeated.
+            Some(status) if status.success() => self.ending_after_leftovers(status, invocation),
+            _ if is_interrupted => RunEnding::Stopped(exit.status),
+            Some(status) => self.ending_after_leftovers(status, invocation),
+            None => self.ending_by_cause(exit, invocation, term),
+        })
+    }
 
-        Ok(match (exit.cause, self.stopped_as) {
+    /// The ending of a run that no stop signal has interrupted.
+    fn ending_by_cause(&self, exit: CommandExit, invocation: &Invocation, term: &Term<'_>) -> RunEnding {
+        match (exit.cause, self.stopped_as) {
             (Some(Cause::Exit), _) => RunEnding::Exited(exit.status),
-            (Some(Cause::Linger), _) => self.lingered(exit.status),
+            (Some(Cause::Linger), _) => self.ending_after_leftovers(exit.status, invocation),
             (Some(Cause::Terminal), _) => RunEnding::NeedsTerminal,
             (Some(Cause::Order) | None, Some(ending)) => ending,
             _ if self.is_demoted => RunEnding::Demoted(term.demotion_reason()),
             // The keeper has acted on the lease's deadline before this process saw a demotion.
             (Some(_), _) => RunEnding::Demoted(Reason::Expired),
             (None, _) => RunEnding::KeeperKilled,
-        })
+        }
     }
 
-    /// The ending after a stop that came when the command had exited. A keeper that has reported names any leftover
-    /// processes, so without names it has found the waiting shell alone.
-    fn lingered(&self, status: ExitStatus) -> RunEnding {
+    /// The ending after a stop that came when the command had exited with this status.
+    fn ending_after_leftovers(&self, status: ExitStatus, invocation: &Invocation) -> RunEnding {
+        // A keeper that has reported names any leftover processes, so without names it has had none to stop.
         if self.report.is_some() && self.leftovers.is_none() {
-            RunEnding::Exited(status)
-        } else {
-            RunEnding::Lingered(status)
+            return RunEnding::Exited(status);
         }
+
+        let are_expendable = invocation.linger.is_some() || self.leftovers.as_deref().is_some_and(are_agents);
+        if status.success() && !are_expendable { RunEnding::WorkKilled } else { RunEnding::Lingered(status) }
     }
 
     /// A command that was never started, or has lost its keeper, counts as ended by a signal.
@@ -217,14 +164,6 @@ impl Observed {
             }
             None => Ok(CommandExit { status: ExitStatus::from_raw(SIGKILL), cause: None }),
         }
-    }
-
-    /// The failure of the command before a crontab line's final `&`, unless a service manager has terminated that command
-    /// together with this process.
-    fn own_detached_failure(&self, signals: &Signals) -> Option<ExitStatus> {
-        let status = self.detached_failure?;
-        let is_part_of_stop = self.is_failure_signalled && signals.stop_within(SIGNAL_SKEW).is_some();
-        (!is_part_of_stop).then_some(status)
     }
 
     /// Whether `--finish` keeps a stop signal from counting as an interruption of this run.

@@ -76,8 +76,7 @@ impl<'a> Relay<'a> {
 
         loop {
             self.enforce_background_limit();
-            let judge_at = self.observed.judge_signalled_failure(invocation, signals);
-            let pause = self.time_to_lease_check().min(self.next_limit().min(judge_at).time_left());
+            let pause = self.time_to_lease_check().min(self.next_limit().time_left());
             select! {
                 recv(messages) -> message => {
                     let Ok(message) = message else { return };

@@ -377,6 +377,7 @@ impl World {
                     (source.schedule, source.last_due, source.job.announced) = (None, None, None);
                 }
                 Write::Notified => record.job.notified_at = Some(record.now),
+                Write::Request => record.job.is_run_requested = true,
                 Write::LateResult(_) => panic!("this model loses no result"),
                 Write::Hung | Write::Disagree { .. } => {}
             }

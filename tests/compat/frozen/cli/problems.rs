@@ -154,5 +154,5 @@ fn a_process_that_had_to_be_stopped_is_a_warning() {
         problems.json_lines().into_iter().find(|line| line["kind"] == "leftover_processes")
     });
     assert_eq!([&problem["severity"], &problem["group"]], ["warning", "example/backup"]);
-    redis.shows("history --group example/backup", json!({"outcome": "succeeded"}));
+    redis.shows("history --group example/backup", json!({"outcome": "failed"}));
 }

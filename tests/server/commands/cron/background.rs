@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use harness::electors::side_by_side;
 use harness::{BULK_CAP, median};
 use taskrunner::election::RunOutcome::{Failed, Succeeded};
 
@@ -9,6 +10,7 @@ use super::*;
 
 pub(crate) const NOTIFY: [&str; 2] =
     ["--notify", "echo \"$TASKRUNNER_STATUS: $TASKRUNNER_DETAIL\" >> notified"];
+pub(super) const KILLED: &str = "exit status 0; leftover processes were terminated";
 
 #[test]
 #[ignore = "slow"]
@@ -47,23 +49,53 @@ fn a_failure_before_the_final_ampersand_is_notified_once_without_waiting_for_oth
 
 #[test]
 #[ignore = "slow"]
-fn the_command_before_the_final_ampersand_may_succeed_or_be_stopped_without_a_failure() {
-    for script in ["true", "exec sleep 600", "exec setsid sleep 600"] {
-        let job = detaching(script);
-        let machine = job.start("first", &NOTIFY);
-        job.wait_for_runs(&[Succeeded]);
+fn the_command_before_the_final_ampersand_succeeds_unless_it_has_to_be_stopped() {
+    side_by_side(
+        [("true", Succeeded), ("exec sleep 600", Failed), ("exec setsid sleep 600", Failed)],
+        |(script, outcome)| {
+            let job = detaching(script);
+            let _machine = job.start("first", &NOTIFY);
+            // A daemon is stopped after 3 s, and any other process when the job is needed again.
+            job.wait_for_runs(&[if script.contains("setsid") { Failed } else { Succeeded }]);
+            job.fleet.write("job.sh", "true");
+            job.control("run");
+            job.wait_for_runs(&[outcome, Succeeded]);
+            assert_eq!(job.fleet.read("notified").contains(KILLED), outcome == Failed, "{script}");
+        },
+    );
+}
+
+#[test]
+#[ignore = "slow"]
+fn work_that_has_to_be_stopped_fails_the_run_which_is_neither_retried_nor_passed_on() {
+    in_both_modes(|mode| {
+        let job =
+            JobFixture::new(mode, "retries=2 retry-delay=100ms", &format!("setsid sleep 600 & {LOG_DUE}"));
+        let missed = job.miss(1);
+        let _machine = job.start("first", &NOTIFY);
+        assert_has(&job.fleet.wait_for_lines("notified", 1)[0], &["failed: ", KILLED, "\"sleep\""]);
+
+        job.wait_until_idle();
+        let run = job.wait_for_runs(&[Failed]).remove(0);
+        assert_eq!(job.logged(), missed);
+        assert_eq!(job.status().last_success, None);
+
         job.fleet.write("job.sh", "true");
-        // A daemon is stopped after 3 s, and any other process when the job is needed again.
-        if script.contains("setsid") {
-            wait_until(|| job.fleet.runs(job.group)[0].detail.contains("terminated"));
-        }
         job.control("run");
-        job.wait_for_runs(&[Succeeded, Succeeded]);
-        if script != "true" {
-            machine.prints("terminating \"sleep\"");
-        }
-        assert!(!job.fleet.dir.path().join("notified").exists(), "{script}");
-    }
+        assert_eq!(job.wait_for_runs(&[Failed, Succeeded])[1].token, run.token);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn an_agent_that_has_to_be_stopped_does_not_fail_the_run() {
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", "cp $(command -v sleep) gpg-agent; setsid ./gpg-agent 600 &");
+        let _machine = job.lead(&[]);
+        job.control("run");
+        wait_until(|| job.wait_for_runs(&[Succeeded])[0].detail.contains(KILLED));
+        assert!(!problems(&job).contains("backup"));
+    });
 }
 
 #[test]
@@ -71,13 +103,12 @@ fn a_run_waits_for_its_background_processes_but_not_for_a_daemon() {
     let job = JobFixture::new(Mode::Cron, "", "setsid sleep 600 & (sleep 3.5; echo done > out) &");
     let _machine = job.lead(&[]);
     job.control("run");
-    job.wait_for_runs(&[Succeeded]);
+    job.wait_for_runs(&[Failed]);
     assert_eq!(job.fleet.read("out"), "done\n");
-    wait_until(|| job.fleet.runs(job.group)[0].detail.contains("terminated"));
     assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\"", "--linger"]);
     job.fleet.write("job.sh", "true");
     job.control("run");
-    job.wait_for_runs(&[Succeeded, Succeeded]);
+    job.wait_for_runs(&[Failed, Succeeded]);
     assert!(!problems(&job).contains("backup"));
 }
 
@@ -138,14 +169,15 @@ fn a_background_process_does_not_hold_back_a_failure() {
 
 #[test]
 #[ignore = "slow"]
-fn a_background_process_does_not_turn_a_success_into_a_timeout() {
+fn a_timeout_that_stops_a_background_process_leads_to_no_retry() {
     let (job, _machine) = lingering("timeout=4s retries=2");
-    job.wait_for_runs(&[Succeeded]);
+    assert_has(&job.wait_for_runs(&[Failed])[0].detail, &[KILLED]);
+    job.wait_until_idle();
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_success_is_not_repeated_if_its_machine_stops_or_dies_before_its_background_process() {
+fn a_run_fails_and_is_not_repeated_if_its_machine_stops_or_dies_before_its_background_process() {
     for signal in [Signal::INT, Signal::KILL] {
         let (job, mut first) = lingering("");
         if signal == Signal::KILL {
@@ -156,10 +188,11 @@ fn a_success_is_not_repeated_if_its_machine_stops_or_dies_before_its_background_
         let _second = job.start("second", &[]);
         job.fleet.wait_for_leader(job.group, "second");
         assert_has(&problems(&job), &["warning: Job shop/backup"]);
-        job.fleet.exits(&["problems", "--critical"], 0);
+        assert_has(&job.wait_for_runs(&[Failed])[0].detail, &[KILLED]);
+        assert_eq!(job.status().last_success, None);
         job.fleet.write("job.sh", "true");
         job.control("run");
-        assert_eq!(job.wait_for_runs(&[Succeeded, Succeeded])[1].due, None);
+        assert_eq!(job.wait_for_runs(&[Failed, Succeeded])[1].due, None);
     }
 }
 
@@ -177,11 +210,12 @@ fn a_background_process_gives_way_to_an_edited_schedule() {
 fn a_background_process_gives_way_to_a_requested_run_and_can_be_aborted() {
     let (job, machine) = lingering("");
     job.control("run");
-    job.wait_for_runs(&[Succeeded, Succeeded]);
+    job.wait_for_runs(&[Failed, Succeeded]);
     machine.prints("backup: terminating");
     assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\""]);
     job.control("abort");
-    job.wait_for_runs(&[Succeeded, Failed]);
+    job.wait_for_runs(&[Failed, Failed]);
+    assert_eq!(job.fleet.runs(job.group)[1].detail, "an operator aborted it");
 }
 
 /// A job that is due, and whose line ends with the script in the background.
@@ -197,7 +231,8 @@ fn detaching(script: &str) -> JobFixture {
 fn lingering(options: &'static str) -> (JobFixture, Process) {
     let job = JobFixture::new(Mode::Cron, options, &format!("sleep 600 & {LOG_DUE}"));
     job.miss(1);
-    let machine = job.start("first", &["--ttl", "4s"]);
+    // With a short ttl, a stall could end the lease, and so stop the process.
+    let machine = job.start("first", &[]);
     job.wait_until_idle();
     (job, machine)
 }

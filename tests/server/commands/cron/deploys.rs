@@ -16,8 +16,7 @@ fn busy(mode: Mode, flags: &[&str], last_command: &str) -> (JobFixture, Process)
 #[test]
 fn a_run_finishes_under_a_renewed_lease_and_is_not_repeated() {
     in_both_modes(|mode| {
-        let finish = if mode == Mode::Run { &["--finish", "1h"][..] } else { &[] };
-        let (job, mut first) = busy(mode, &[finish, &["--ttl", "8s", "--grace", "0"]].concat(), "true");
+        let (job, mut first) = busy(mode, &["--ttl", "8s", "--grace", "0"], "true");
         let _second = job.start("second", &[]);
         first.signal(Signal::TERM);
         first.prints("letting the run finish");

@@ -9,22 +9,58 @@ const TICKS: &str = "# taskrunner: name=ticks\n@every 200ms echo tick | tee -a t
 
 #[test]
 #[ignore = "slow"]
-fn jobs_go_on_while_nobody_reads_their_output_and_dropped_lines_are_counted() {
-    let job = JobFixture::new(Mode::Cron, "", "seq -f %01000g 6000");
+fn a_reader_that_stalls_loses_no_line_and_the_other_jobs_go_on() {
+    // 20 MB are more than a job may leave in the buffer.
+    const LINES: usize = 20_000;
+    let job = JobFixture::new(Mode::Cron, "", &format!("echo > began; seq -f %01000g {LINES}"));
     job.miss(1);
     job.fleet.write("crontab", &(job.fleet.read("crontab") + TICKS));
     let (reader, writer) = std::io::pipe().expect("a pipe");
-    let (mut machine, _) = Process::capture_through(
-        &mut job.fleet.command(&["cron", "--group", "shop", "crontab"]),
-        writer.into(),
-    );
-    let detail = job.wait_for_runs(&[Succeeded]).remove(0).detail;
-    job.fleet.wait_for_lines("ticks", job.fleet.read("ticks").lines().count() + 2);
+    // As under Node.js, whose children share its non-blocking output.
+    rustix::io::ioctl_fionbio(&writer, true).expect("a pipe has that mode");
+    let (mut machine, _) = Process::capture_through(&mut job.command("first", &[]), writer.into());
+    job.fleet.wait_for_lines("began", 1);
+    job.fleet.wait_for_lines("ticks", job.fleet.read("ticks").lines().count() + 10);
+
     let reading = thread::spawn(|| std::io::read_to_string(reader).expect("text"));
+    assert_eq!(job.wait_for_runs(&[Succeeded])[0].detail, "exit status 0");
     machine.signal(Signal::TERM);
     machine.wait();
-    let printed = reading.join().expect("no panic").matches("backup: ").count();
-    assert_has(&detail, &[&format!("dropped {} lines", 6000 - printed)]);
+    let printed = reading.join().expect("no panic");
+    let numbers = printed.lines().filter_map(|line| line.strip_prefix("backup: ")?.parse::<usize>().ok());
+    assert!(numbers.eq(1..=LINES), "lines are missing or out of order");
+    assert_eq!(printed.matches("ticks: tick").count(), job.fleet.read("ticks").lines().count());
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_stop_waits_for_a_slow_reader() {
+    const LINES: usize = 1000;
+    in_both_modes(|mode| {
+        let job = JobFixture::new(mode, "", &format!("seq -f log%0100g {LINES} >&2"));
+        job.miss(1);
+        let (reader, writer) = std::io::pipe().expect("a pipe");
+        let mut machine = Process::spawn(job.command("first", &[]).stderr(writer));
+        job.wait_for_runs(&[Succeeded]);
+        machine.signal(Signal::TERM);
+        // Longer than the few seconds that a run waits for its output.
+        thread::sleep(Duration::from_secs(7));
+
+        let printed = std::io::read_to_string(reader).expect("text");
+        assert_eq!(printed.matches("log").count(), LINES);
+        machine.wait();
+    });
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn output_that_cannot_be_written_is_reported_and_fails_no_job() {
+    let job = JobFixture::new(Mode::Cron, "", "echo worked");
+    job.miss(1);
+    let full = fs::File::options().write(true).open("/dev/full").expect("Linux has it");
+    let (machine, _) = Process::capture_through(&mut job.command("first", &[]), full.into());
+    assert_has(&job.wait_for_runs(&[Succeeded])[0].detail, &["standard output", "No space left"]);
+    machine.prints("cannot write the jobs' output to standard output, so it is incomplete: No space left");
 }
 
 /// Starts a machine after this `ulimit`, with jobs that are due together and hold on to their open files.

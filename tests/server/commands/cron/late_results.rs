@@ -69,8 +69,9 @@ fn a_late_result_restores_a_row_that_redis_has_lost() {
 #[ignore = "slow"]
 fn a_failure_that_was_notified_in_its_term_is_not_notified_again() {
     let job = JobFixture::new(Mode::Run, "", &format!("echo ran >> out; {WAIT_FOR_GO}; exit 1"));
-    let machine =
-        job.lead(&["--ttl", "8s", "--on-renew-error", "demote", "--notify", "echo failed >> notified"]);
+    // With `--finish`, the attempts to record the result would use up the lease.
+    let flags = ["--ttl", "8s", "--on-renew-error", "demote", "--finish", "0"];
+    let machine = job.lead(&[&flags[..], &["--notify", "echo failed >> notified"]].concat());
     job.control("run");
     refuse_result(&job, &machine);
     job.fleet.wait_for_lines("notified", 1);
@@ -109,7 +110,7 @@ fn a_result_that_later_runs_have_replaced_does_not_return_after_a_data_loss() {
 
 #[test]
 #[ignore = "slow"]
-fn if_another_machine_leads_next_the_advice_points_to_the_log_that_has_the_result() {
+fn without_its_result_a_requested_run_is_a_problem_until_another_machine_repeats_it() {
     let job = JobFixture::new(Mode::Run, "", &format!("echo ran >> out; {WAIT_FOR_GO}"));
     let first = job.lead(&["--ttl", "5s"]);
     job.control("run");
@@ -118,15 +119,13 @@ fn if_another_machine_leads_next_the_advice_points_to_the_log_that_has_the_resul
     first.signal(Signal::STOP);
     job.fleet.server.command(&["ACL", "SETUSER", "default", "+hset"]);
 
-    let _second = job.start("second", &[]);
-    job.fleet.wait_for_leader(job.group, "second");
-    first.signal(Signal::CONT);
     job.wait_for_runs(&[Abandoned]);
-
     let problems = job.fleet.exits(&["problems", "--format", "json"], 3);
     let advice = "That instance's log says if the run ended while Redis was away. If it did not,";
     assert_has(&problems, &["on first", advice, "taskrunner history"]);
-    assert_eq!(job.fleet.read("out"), "ran\n");
+
+    let _second = job.start("second", &[]);
+    job.wait_for_runs(&[Abandoned, Succeeded]);
 }
 
 /// Lets the first run end while Redis refuses its result, and waits for the end of its term.

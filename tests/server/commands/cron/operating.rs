@@ -1,6 +1,7 @@
 //! `taskrunner job`.
 
-use taskrunner::election::RunOutcome::{Failed, Running, Skipped, Succeeded};
+use harness::electors::expire;
+use taskrunner::election::RunOutcome::{Abandoned, Failed, Interrupted, Running, Skipped, Succeeded};
 
 use super::*;
 
@@ -21,6 +22,63 @@ fn a_requested_run_waits_for_a_machine_and_leaves_the_schedule_alone() {
         job.wait_until_idle();
         assert_eq!((job.status().next_due, job.fleet.read("out").as_str()), (next, "due=\ndue=\n"));
     });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_requested_run_that_a_restart_cuts_off_is_repeated_once() {
+    for (signal, outcome) in [(Signal::INT, Interrupted), (Signal::KILL, Abandoned)] {
+        in_both_modes(|mode| {
+            let job = JobFixture::new(mode, "", "test ! -e out || exit 0; echo began > out; sleep 600");
+            let mut first = job.lead(&[]);
+            job.control("run");
+            job.fleet.wait_for_lines("out", 1);
+            first.signal(signal);
+            first.wait();
+            if signal == Signal::KILL {
+                expire(&mut job.fleet.server.admin(), &job.status().lease.key);
+            }
+
+            let _second = job.start("second", &[]);
+            assert_eq!(job.wait_for_runs(&[outcome, Succeeded])[1].due, None);
+            assert!(!job.status().job.is_run_requested);
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_requested_run_that_keeps_losing_its_machine_fails_and_is_notified() {
+    const ATTEMPTS: usize = 5;
+    let job = JobFixture::new(Mode::Run, "", "echo began >> out; sleep 600");
+    let flags = ["--notify", "echo $TASKRUNNER_DETAIL >> notified"];
+    let mut machine = job.lead(&flags);
+    job.control("run");
+    for attempt in 1..=ATTEMPTS {
+        job.fleet.wait_for_lines("out", attempt);
+        machine.kill();
+        expire(&mut job.fleet.server.admin(), &job.status().lease.key);
+        machine = job.start("next", &flags);
+    }
+
+    assert_has(&job.fleet.wait_for_lines("notified", 1)[0], &["not started again"]);
+    job.wait_for_runs(&[&[Abandoned; ATTEMPTS][..], &[Failed]].concat());
+    assert_eq!(job.fleet.read("out").lines().count(), ATTEMPTS);
+}
+
+#[test]
+fn a_schedule_does_not_repeat_the_interrupted_run_of_a_plain_command() {
+    let job = JobFixture::new(Mode::Run, "", "true");
+    job.miss(0);
+    let arguments = ["run", "--group", job.group, "--", "sh", "-c", "echo began > out; sleep 600"];
+    let mut plain = Process::capture(&mut job.fleet.command(&arguments));
+    job.fleet.wait_for_lines("out", 1);
+    plain.signal(Signal::TERM);
+    plain.wait();
+
+    job.start("second", &[]).prints("the next run is due");
+    assert!(!job.status().job.is_run_requested);
+    job.wait_for_runs(&[Interrupted]);
 }
 
 #[test]

@@ -1,11 +1,11 @@
-//! The shell that waits for the command before a line's final `&`. Only a stop or the line's own trap excuses its failure.
+//! The shell that waits for the command before a line's final `&`. Only the line's own trap excuses its failure.
 
 use harness::electors::side_by_side;
 use harness::process::freeze;
 use rustix::process::{Pid, getpgid, kill_process, kill_process_group};
 use taskrunner::election::RunOutcome::{Failed, Succeeded};
 
-use super::background::NOTIFY;
+use super::background::{KILLED, NOTIFY};
 use super::*;
 
 const SHELLS: [&str; 2] = ["dash", "bash"];
@@ -14,8 +14,11 @@ const PAST_THE_CHECK: Duration = Duration::from_secs(4);
 const SEVEN: &str = "exit status 7 from the command before the final &";
 /// A script with this keeps its own status.
 const SIGNALLING_TRAP: &str = "trap 'trap \"\" TERM; kill 0' EXIT";
-const IN_DOUBT: &str = "a signal has hidden the status";
+const HIDDEN: &str = "from the command before the final &; if its script calls \"kill 0\"";
+const UNKNOWN: &str = "the status of the command before the final & is unknown";
 const ACCEPTED: &str = "but the run does not count as failed, since the line's trap";
+/// A process that may be stopped without failing the run.
+const AGENT: &str = "cp $(command -v sleep) gpg-agent; (./gpg-agent 600 &)";
 /// Its shell pauses between two steps.
 const PAUSING_TRAP: &str = "mkdir lock; trap 'kill -STOP $$; sleep 0.1; rmdir lock' EXIT";
 
@@ -111,6 +114,15 @@ impl WaitingRun {
         assert_eq!(self.job.fleet.read("notified"), format!("failed: {detail}\n"));
     }
 
+    /// For a detail that has a process id, or differs between the shells.
+    #[track_caller]
+    fn assert_failed_with(&self, part: &str) {
+        let run = self.result();
+        assert_has(&run.detail, &[part]);
+        assert_eq!(run.outcome, Failed);
+        assert_eq!(self.job.fleet.read("notified"), format!("failed: {}\n", run.detail));
+    }
+
     #[track_caller]
     fn assert_succeeded(&self) {
         let run = self.result();
@@ -144,7 +156,11 @@ fn a_trap_finishes_although_the_check_comes_between_its_steps() {
             run.go();
             wait_until(|| run.shell_field("State").starts_with('T'));
             run.resume_shell_after_the_check();
-            run.assert_succeeded();
+            if daemon == "true" {
+                run.assert_succeeded();
+            } else {
+                run.assert_failed_with(KILLED);
+            }
             assert!(!run.is_locked(), "{shell}: {daemon}");
         });
     }
@@ -226,13 +242,16 @@ fn the_command_keeps_its_own_result_whoever_signals_the_process_group() {
 
 #[test]
 #[ignore = "slow"]
-fn a_healthy_script_that_dies_of_its_own_signal_succeeds_with_a_warning() {
-    side_by_side(SHELLS, |shell| {
-        let run = WaitingRun::start(shell, "true", &format!("trap 'kill 0' EXIT; {WAIT_FOR_GO}"));
-        run.go();
-        run.machine.prints(IN_DOUBT);
-        run.assert_succeeded();
-    });
+fn a_script_that_hides_its_status_has_failed_and_is_told_how_to_keep_it() {
+    for shell in SHELLS {
+        side_by_side([0, 3], |code| {
+            let run =
+                WaitingRun::start(shell, "true", &format!("trap 'kill 0' EXIT; {WAIT_FOR_GO}; exit {code}"));
+            run.go();
+            run.assert_failed_with(HIDDEN);
+            run.machine.prints(SIGNALLING_TRAP);
+        });
+    }
 }
 
 /// Both scripts send the signal and then exit with 1, the most common status of a failure.
@@ -276,7 +295,7 @@ fn after_the_scripts_own_signal_the_trap_decides_whether_a_failure_counts() {
 #[ignore = "slow"]
 fn after_our_stop_the_trap_decides_whether_an_earlier_failure_counts() {
     // The stop signals the shell only if it finds another process.
-    for (shell, other) in SHELLS.into_iter().flat_map(|shell| [(shell, "true"), (shell, "(sleep 600 &)")]) {
+    for (shell, other) in SHELLS.into_iter().flat_map(|shell| [(shell, "true"), (shell, AGENT)]) {
         side_by_side([("exit 0", Succeeded), ("exit $?", Failed)], |(trap, outcome)| {
             let setup = format!("{other}; trap '{trap}' EXIT");
             let run = WaitingRun::start(shell, &setup, &format!("{WAIT_FOR_GO}; exit 1"));
@@ -306,22 +325,21 @@ fn a_trap_may_accept_a_status() {
 
 #[test]
 #[ignore = "slow"]
-fn a_trap_may_stop_a_command_that_then_exits_with_an_error() {
+fn a_command_that_the_lines_trap_stops_has_failed() {
     for shell in SHELLS {
         side_by_side(["trap 'kill $!' EXIT", "trap 'kill $!; exit 0' TERM"], |setup| {
             let script = format!("trap 'sleep 0.2; exit 1' TERM; echo > ready; {WAIT_FOR_GO}");
             let run = WaitingRun::start(shell, setup, &script);
             run.job.fleet.wait_for_lines("ready", 1);
             kill_process(run.shell, Signal::TERM).expect("it is waiting");
-            run.machine.prints("ended with exit status 1, but the run does not count as failed");
-            run.assert_succeeded();
+            run.assert_failed("exit status 1 from the command before the final &");
         });
     }
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_service_manager_that_signals_all_processes_causes_no_failure() {
+fn a_command_that_a_service_manager_stops_has_failed() {
     for shell in SHELLS {
         side_by_side(["true", "trap 'exit 3' TERM"], |handler| {
             let script = format!("{handler}; echo > ready; {WAIT_FOR_GO}");
@@ -331,11 +349,8 @@ fn a_service_manager_that_signals_all_processes_causes_no_failure() {
             run.machine.prints("letting the run finish");
             kill_process_group(getpgid(Some(run.shell)).expect("it runs"), Signal::TERM).expect("it is sent");
             run.machine.wait();
-            run.job.wait_for_runs(&[Succeeded]);
-            assert_eq!(run.job.fleet.read("notified"), "", "{shell}: {handler}");
-            if handler != "true" {
-                run.machine.prints("ended with exit status 3 after a signal");
-            }
+            run.job.wait_for_runs(&[Failed]);
+            assert_eq!(run.job.fleet.read("notified").lines().count(), 1, "{shell}: {handler}");
         });
     }
 }
@@ -351,13 +366,13 @@ fn a_trap_may_end_a_command_that_ignores_a_service_managers_signal() {
         run.machine.prints("letting the run finish");
         kill_process_group(getpgid(Some(run.shell)).expect("it runs"), Signal::TERM).expect("it is sent");
         run.machine.wait();
-        run.job.wait_for_runs(&[Succeeded]);
+        run.job.wait_for_runs(&[Failed]);
     });
 }
 
 #[test]
 #[ignore = "slow"]
-fn a_status_that_the_shell_discards_during_its_trap_is_logged_as_unknown() {
+fn a_status_that_the_shell_discards_during_its_trap_is_no_success() {
     side_by_side(SHELLS, |shell| {
         let setup = "trap 'echo > trapped; while kill -0 $!; do sleep 0.05; done' EXIT";
         let script = format!(
@@ -366,7 +381,7 @@ fn a_status_that_the_shell_discards_during_its_trap_is_logged_as_unknown() {
         let run = WaitingRun::start(shell, setup, &script);
         run.wait_until_known_to_ignore_sigterm();
         run.go();
-        run.machine.prints("the status of the command before the final & is unknown");
+        run.assert_failed_with(UNKNOWN);
     });
 }
 
@@ -408,7 +423,7 @@ fn a_pipeline_whose_last_command_has_ended_does_not_keep_the_trap_from_running()
         run.job.fleet.wait_for_lines("first", 1);
         run.end_script_behind_paused_shell();
         run.request_next_run();
-        run.assert_succeeded();
+        run.assert_failed_with(UNKNOWN);
         assert!(!run.is_locked(), "{shell}");
     });
 }
@@ -440,7 +455,7 @@ fn a_failure_after_the_scripts_own_signal_is_notified_while_another_process_goes
 
 #[test]
 #[ignore = "slow"]
-fn under_pipefail_our_stop_does_not_fail_a_pipeline_whose_last_command_has_ended() {
+fn under_pipefail_a_pipeline_that_we_stop_is_not_blamed_for_its_status() {
     let first = "sh -c 'trap \"exit 1\" TERM; echo > ready; while :; do sleep 0.05; done'";
     let script = format!("echo $$ > last; {WAIT_FOR_GO}");
     let run = WaitingRun::launch("1h", "bash", &format!("set -o pipefail; {first} |"), &script);
@@ -449,7 +464,7 @@ fn under_pipefail_our_stop_does_not_fail_a_pipeline_whose_last_command_has_ended
     let last = format!("/proc/{}", run.job.fleet.wait_for_lines("last", 1)[0]);
     wait_until(|| fs::metadata(&last).is_err());
     run.request_next_run();
-    run.assert_succeeded();
+    run.assert_failed_with(KILLED);
 }
 
 #[test]
@@ -482,8 +497,6 @@ fn a_failure_after_the_scripts_own_signal_outlasts_the_machines_stop_during_the_
         let mut run = WaitingRun::start(shell, "trap 'echo > trapped; sleep 600' EXIT", &script);
         run.go();
         run.job.fleet.wait_for_lines("trapped", 1);
-        // A stop within 100 ms could be the same service manager's.
-        thread::sleep(Duration::from_secs(2));
         run.machine.signal(Signal::TERM);
         run.machine.prints("letting the run finish");
         run.machine.signal(Signal::TERM);

@@ -54,7 +54,7 @@ fn on_failure_skip_covers_every_failure_of_the_job_but_no_interruption() {
         ("kill -KILL $$", "1h", RunOutcome::Failed),
         ("sleep 60", "50ms", RunOutcome::TimedOut),
         ("kill -KILL $PPID; sleep 60", "1h", RunOutcome::Interrupted),
-        (&format!("kill {supervisor}; sleep 60"), "1h", RunOutcome::Interrupted),
+        (&format!("kill -INT {supervisor}; sleep 60"), "1h", RunOutcome::Interrupted),
     ] {
         let scene = Scene::new();
         end(scene.start(&["--once-per", "1h", "--on-failure", "skip", "--timeout", timeout], script));

@@ -26,6 +26,22 @@ fn terminating_or_killing_a_leftover_process_is_reported() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn an_upload_that_has_to_be_stopped_fails_the_run_and_no_other_machine_repeats_it() {
+    let scene = Scene::new();
+    let script = "echo began >> $OUT; sleep 600 &";
+    let first = scene.start(&["--once-per", "1h"], script);
+    scene.wait_for("began");
+    let second = scene.start(&["--once-per", "1h"], script);
+
+    ends_with(first, 70, "the run has failed: exit status 0; leftover processes were terminated");
+    ends_with(second, 0, "skipped");
+    assert_eq!(scene.written(), "began\n");
+    assert_eq!(scene.last_outcome(), Some(RunOutcome::Failed));
+    assert_eq!(scene.status().last_success, None);
+}
+
+#[test]
 fn a_stop_while_leftover_processes_finish_interrupts_the_run() {
     let scene = Scene::new();
     let script = format!("(while [ -e /proc/$$ ]; do sleep 0.02; done; {SERVE}) &");

@@ -111,10 +111,10 @@ fn times_that_pass_during_a_run_count_as_missed() {
 
 #[test]
 fn an_interrupted_run_is_repeated_elsewhere_even_if_missed_times_are_skipped() {
-    for signal in [Signal::KILL, Signal::TERM] {
+    for signal in [Signal::KILL, Signal::INT] {
         let scene = Scene::new();
         let options = ["--every", "100ms", "--missed", "skip", "--ttl", "1h", "--wait", "100ms"];
-        let mut first = scene.start(&options, &format!("trap 'exit 0' TERM; {LOG_DUE}; sleep 60"));
+        let mut first = scene.start(&options, &format!("trap 'exit 0' INT; {LOG_DUE}; sleep 60"));
         scene.wait_for_lines(1);
         let _second = scene.start(&options, LOG_DUE);
         first.signal(signal);

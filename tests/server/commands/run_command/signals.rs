@@ -1,6 +1,8 @@
 //! Which signals reach the command, and how often.
 
 #[cfg(target_os = "linux")]
+use harness::command_line::taskrunner;
+#[cfg(target_os = "linux")]
 use rustix_libc_wrappers::process::SignalExt;
 
 use super::*;
@@ -61,6 +63,56 @@ fn a_signal_that_is_ignored_from_the_start_stays_ignored() {
     ]);
     command.args(["--", "sh", "-c", "kill -HUP $$; exit 7"]).stdout(Stdio::null());
     assert_eq!(end(Process::capture(&mut command)).0, 7);
+}
+
+/// The program, as a parent that blocks all signals starts it.
+#[cfg(target_os = "linux")]
+fn with_blocked_signals(scene: &Scene, arguments: &[&str]) -> Process {
+    let mut command = Command::new("env");
+    command.args(["--default-signal", "--block-signal"]).arg(taskrunner(&[]).get_program());
+    command.args(arguments).current_dir(&scene.dir);
+    Process::capture(
+        command.env("REDIS_URL", scene.server.url()).env("OUT", scene.out()).stdin(Stdio::null()),
+    )
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_command_ends_and_can_be_stopped_although_the_parent_has_blocked_all_signals() {
+    let scene = Scene::new();
+    // With these limits, only a signal wakes the keeper or ends the command during the test.
+    let run = ["run", "--group", &scene.group, "--ttl", "1d", "--grace", "1h", "--"];
+    assert_eq!(end(with_blocked_signals(&scene, &[&run[..], &["sleep", "0.3"]].concat())).0, 0);
+
+    let service = with_blocked_signals(&scene, &[&run[..], &["sleep", "600"]].concat());
+    wait_until(|| scene.last_outcome() == Some(RunOutcome::Running));
+    service.signal(Signal::TERM);
+    assert_eq!(end(service).0, 128 + 15);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_line_that_ends_in_an_ampersand_ends_although_the_parent_has_blocked_all_signals() {
+    let scene = Scene::new();
+    let crontab = "SHELL=/bin/bash\n@every 200ms echo began >> $OUT; sleep 0.1 &\n";
+    fs::write(scene.dir.path().join("crontab"), crontab).expect("a writable directory");
+    let _machine = with_blocked_signals(&scene, &["cron", "--group", "shop", "--ttl", "1d", "crontab"]);
+    scene.wait_for_lines(2);
+}
+
+#[test]
+fn sigterm_lets_the_run_of_a_period_finish() {
+    let scene = Scene::new();
+    let script = "echo began >> $OUT; until [ -e $OUT.go ]; do sleep 0.02; done; echo ended >> $OUT";
+    let first = scene.start(&["--once-per", "1h"], script);
+    scene.wait_for("began");
+    first.signal(Signal::TERM);
+    first.prints("letting the run finish for up to 5m");
+    fs::write(scene.out().with_extension("go"), "").expect("a writable directory");
+
+    assert_eq!(end(first).0, 0);
+    ends_with(scene.start(&["--once-per", "1h"], script), 0, "skipped");
+    assert_eq!(scene.written(), "began\nended\n");
 }
 
 #[test]

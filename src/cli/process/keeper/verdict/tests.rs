@@ -36,13 +36,10 @@ struct World {
     has_leftovers: bool,
     ended_with: Option<u8>,
     was_command_stopped: bool,
+    was_orphaned: bool,
     is_stopping: bool,
     is_shell_signalled: bool,
-    /// Whether somebody else's signal came before our stop, and before the shell had the status.
-    is_in_doubt: bool,
     has_shell_waited: bool,
-    has_waited_undisturbed: bool,
-    has_waited_during_stop: bool,
     has_shell_exited: bool,
 }
 
@@ -72,28 +69,18 @@ impl World {
             Event::CommandExits if self.ended_with.is_none() => {
                 let code = if self.was_command_stopped { self.stopped_code } else { self.own_code };
                 self.ended_with = Some(code);
-                if self.has_shell_exited && self.is_trap_accepting {
-                    self.see(Observation::OrphanedAfterTrap(exit_code(code)));
-                } else if self.has_shell_exited {
-                    self.see(Observation::Orphaned(exit_code(code)));
+                if self.has_shell_exited {
+                    self.was_orphaned = true;
+                    self.see(Observation::DetachedEnded(exit_code(code)));
                 }
             }
             Event::ShellWaits if !self.has_shell_waited && !self.has_shell_exited => {
                 let Some(status) = self.ended_with.map(exit_code) else { return };
                 self.has_shell_waited = true;
-                self.has_waited_during_stop = self.is_stopping;
-                self.has_waited_undisturbed = !self.is_shell_signalled;
-                self.see(match self.is_shell_signalled {
-                    true => Observation::WaitedAfterSignal(status),
-                    false => Observation::Waited(status),
-                });
+                self.see(Observation::DetachedEnded(status));
             }
             Event::ShellExits if !self.has_shell_exited => self.exit_shell(),
-            Event::ShellIsSignalled => {
-                self.is_shell_signalled = true;
-                self.is_in_doubt = !self.is_stopping && !self.has_shell_waited;
-                self.see(Observation::Signalled);
-            }
+            Event::ShellIsSignalled => self.is_shell_signalled = true,
             Event::KeeperStops => {
                 let has_detached_ended = self.ended_with.is_some();
                 self.was_command_stopped |= !has_detached_ended;
@@ -114,34 +101,26 @@ impl World {
         let status = match self.ended_with {
             _ if self.is_trap_accepting => exit_code(0),
             _ if self.is_stopping => self.stopped_shell,
-            Some(code) if self.has_waited_undisturbed || !is_hidden_by_shell(code) => exit_code(code),
-            _ => exit_code(0),
+            Some(code) => exit_code(code),
+            None => exit_code(0),
         };
         self.see(Observation::Exited(status));
     }
 
-    /// What the supervisor has to hear last. Only a plain failure is sure to count.
+    /// What the supervisor has to hear last.
     fn expected(&self) -> Option<Message> {
         let status = exit_code(self.own_code);
         match self.own_code {
             0 => None,
             _ if self.was_command_stopped => None,
-            // After a signal to the shell, this may be the status of an interrupted `wait`.
-            TERMINATED if !self.has_waited_undisturbed => Some(Message::DetachedHidden(status)),
-            TERMINATED if self.has_waited_during_stop => None,
-            _ if self.is_trap_accepting => Some(Message::DetachedExcused(status)),
-            _ if self.is_in_doubt => Some(Message::DetachedFailedAfterSignal(status)),
+            _ if self.is_trap_accepting && !self.was_orphaned => Some(Message::DetachedExcused(status)),
             _ => Some(Message::DetachedFailed(status)),
         }
     }
 }
 
-fn is_hidden_by_shell(code: u8) -> bool {
-    hidden_codes().split(" | ").any(|hidden| hidden == code.to_string())
-}
-
 #[test]
-fn in_any_order_a_failure_counts_once_unless_a_signal_may_have_caused_it_or_the_trap_accepts_it() {
+fn in_any_order_a_failure_counts_once_unless_our_stop_may_have_caused_it_or_the_trap_accepts_it() {
     use Event::*;
     let mut orders = BTreeSet::new();
     for seed in 0..10_000 {
@@ -177,7 +156,7 @@ fn failure_after(observations: &[Observation]) -> Option<Message> {
 
 #[test]
 fn a_failure_waits_for_the_trap_but_not_beyond_a_stop() {
-    let failed = Observation::Waited(exit_code(7));
+    let failed = Observation::DetachedEnded(exit_code(7));
     let stop = Observation::Stop { cause: Cause::Order, has_detached_ended: true };
     assert_eq!(failure_after(&[failed]), None);
     assert_eq!(failure_after(&[failed, stop]), Some(Message::DetachedFailed(exit_code(7))));
@@ -190,27 +169,18 @@ fn a_shell_that_reports_nothing_is_judged_by_its_own_status() {
 }
 
 #[test]
-fn what_a_lines_own_trap_does_with_a_signal_is_no_failure() {
-    let stop = Observation::Stop { cause: Cause::Order, has_detached_ended: true };
-    assert_eq!(failure_after(&[stop, Observation::Waited(exit_code(TERMINATED))]), None);
-    for killed in [ExitStatus::from_raw(SIGTERM), exit_code(TERMINATED)] {
-        let orphaned = [Observation::Exited(exit_code(0)), Observation::OrphanedAfterTrap(killed)];
-        assert_eq!(failure_after(&orphaned), Some(Message::DetachedHidden(killed)));
-    }
-}
-
-#[test]
 fn an_orphan_that_crashes_or_is_killed_has_failed() {
-    for status in [SIGSEGV, SIGKILL].map(ExitStatus::from_raw) {
-        let orphaned = [Observation::Exited(exit_code(0)), Observation::Orphaned(status)];
-        assert_eq!(failure_after(&orphaned), Some(Message::DetachedFailedAfterSignal(status)));
+    for status in [SIGSEGV, SIGKILL, SIGTERM].map(ExitStatus::from_raw) {
+        let orphaned = [Observation::Exited(exit_code(0)), Observation::DetachedEnded(status)];
+        assert_eq!(failure_after(&orphaned), Some(Message::DetachedFailed(status)));
     }
 }
 
 #[test]
 fn a_trap_that_calls_exit_decides_the_result() {
-    let exit =
-        |code| failure_after(&[Observation::Waited(exit_code(7)), Observation::Exited(exit_code(code))]);
+    let exit = |code| {
+        failure_after(&[Observation::DetachedEnded(exit_code(7)), Observation::Exited(exit_code(code))])
+    };
     assert_eq!(exit(0), Some(Message::DetachedExcused(exit_code(7))));
     assert_eq!(exit(3), Some(Message::DetachedFailed(exit_code(3))));
 }

@@ -256,6 +256,7 @@ impl SimulatedJob {
                 Write::Progress(change) => change.for_run_log(),
                 Write::Hung => JobChange { is_hung: true, ..JobChange::default() },
                 Write::Notified => JobChange { is_notified: true, ..JobChange::default() },
+                Write::Request => JobChange { is_requested: true, ..JobChange::default() },
                 Write::Adopt(_) | Write::LateResult(_) | Write::Pause(_) | Write::Disagree { .. } => {
                     panic!("the job has one name and one machine, and Redis loses nothing")
                 }
