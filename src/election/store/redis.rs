@@ -165,6 +165,7 @@ impl RedisStore {
     /// | `ssl_cert_reqs=none`, or `#insecure` at the end | turns certificate verification off |
     /// | `ssl_cert_reqs=required` or `optional` | none: verification is the default |
     /// | `protocol=resp2` or `resp3` | none: each connection uses RESP3 if the server supports it |
+    /// | `family=0`, `4` or `6` | none: a host is tried at its IPv4 and IPv6 addresses |
     /// | `ssl` or `tls`, `true` or `false` | none, but it must agree with the scheme |
     ///
     /// Any other parameter is an error.

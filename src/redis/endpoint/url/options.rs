@@ -49,6 +49,9 @@ impl UrlOptions {
                         Some(number.ok_or("has a db parameter that is not a database number")?);
                 }
                 ("ephemeral", value) => options.is_ephemeral = parse_ephemeral(value)?,
+                // For ioredis, this picks IPv4 or IPv6. We try all of a host's addresses.
+                ("family", "0" | "4" | "6") => {}
+                ("family", _) => return Err("has a family other than 0, 4 or 6"),
                 // The handshake negotiates the protocol.
                 ("protocol", "2" | "3" | "resp2" | "resp3") => {}
                 ("protocol", _) => return Err("has a protocol other than resp2 or resp3"),
@@ -78,7 +81,7 @@ impl UrlOptions {
                 }
                 _ => {
                     return Err(
-                        "has an unknown parameter; supported are db, ephemeral, protocol, ssl_cert_reqs, sentinel_username and sentinel_password",
+                        "has an unknown parameter; supported are db, ephemeral, family, protocol, ssl_cert_reqs, sentinel_username and sentinel_password",
                     );
                 }
             }
