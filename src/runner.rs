@@ -99,7 +99,7 @@ pub use crate::schedule::{Missed, Schedule};
 
 // For `monitor`.
 pub(crate) use client::{GroupOrphans, ServerQueues};
-pub(crate) use task_runner::page::{PageWriter, render};
+pub(crate) use task_runner::page::PageWriter;
 
 // For `check --tasks`, which deletes its scratch group by name.
 #[cfg(feature = "cli")]

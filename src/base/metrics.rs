@@ -63,14 +63,27 @@ impl MetricsText {
 
     pub(crate) fn histogram<const N: usize>(&mut self, name: &str, help: &str, histogram: &Histogram<N>) {
         self.family(name, "histogram", help);
-        let (bucket, mut count) = (format!("{name}_bucket"), 0);
-        for (bound, further) in histogram.bounds.iter().zip(histogram.counts) {
-            count += further;
-            self.sample(&bucket, &format!(",le=\"{bound}\""), count);
+        let buckets = histogram.bounds.into_iter().zip(histogram.counts);
+        self.histogram_samples(name, "", buckets, histogram.sum, histogram.count);
+    }
+
+    /// Each bucket is an upper bound, and how many values lie between it and the bound before.
+    pub(crate) fn histogram_samples(
+        &mut self,
+        name: &str,
+        more_labels: &str,
+        buckets: impl Iterator<Item = (f64, u64)>,
+        sum: f64,
+        count: u64,
+    ) {
+        let (bucket, mut below) = (format!("{name}_bucket"), 0);
+        for (bound, further) in buckets.filter(|(bound, _)| bound.is_finite()) {
+            below += further;
+            self.sample(&bucket, &format!("{more_labels},le=\"{bound}\""), below);
         }
-        self.sample(&bucket, ",le=\"+Inf\"", histogram.count);
-        self.sample(&format!("{name}_sum"), "", histogram.sum);
-        self.sample(&format!("{name}_count"), "", histogram.count);
+        self.sample(&bucket, &format!("{more_labels},le=\"+Inf\""), count);
+        self.sample(&format!("{name}_sum"), more_labels, sum);
+        self.sample(&format!("{name}_count"), more_labels, count);
     }
 }
 

@@ -1,17 +1,13 @@
 //! The Prometheus page of all groups on a server.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
-
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::DescriptorEncoder;
 
 use super::handle::Monitor;
 use super::snapshot::GroupSnapshot;
 use crate::base::log;
 use crate::election::{self, GroupKind, join_metrics};
 use crate::records::standby_metrics;
-use crate::runner::{PageWriter, Problem, render};
+use crate::runner::{PageWriter, Problem};
 
 impl Monitor {
     /// The metrics of all groups, in the Prometheus text format. The guide
@@ -28,7 +24,7 @@ impl Monitor {
         let mut problems = snapshot.problems();
         let mut take =
             |name: Option<&str>| Vec::from_iter(problems.extract_if(.., |it| it.group.as_deref() == name));
-        let server_page = render("", ProblemScrape(take(None)));
+        let server_page = problem_page("", &take(None));
         let shard_standbys = shard_standbys(&snapshot.groups);
 
         // Each group's pages are joined before the next are written, since most of their text is headers that repeat.
@@ -52,10 +48,10 @@ impl Monitor {
                 if let Some(&count) = shard_standbys.get(&name).filter(|_| !status.lists_standbys()) {
                     pages.push(standby_metrics(&name, count, &[]));
                 }
-                pages.push(render(&name, ProblemScrape(take(Some(&name)))));
+                pages.push(problem_page(&name, &take(Some(&name))));
             }
             let is_up = error.is_none() && !group.is_skipped;
-            pages.push(render(&name, GroupScrape { group, is_up }));
+            pages.push(group_page(&group, is_up));
             previous = name;
             pages
         });
@@ -78,47 +74,35 @@ fn shard_standbys(groups: &[GroupSnapshot]) -> BTreeMap<String, usize> {
     by_name
 }
 
-#[derive(Debug)]
-struct ProblemScrape(Vec<Problem>);
-
-impl Collector for ProblemScrape {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        PageWriter(encoder).problems(&self.0)
-    }
+fn problem_page(group: &str, problems: &[Problem]) -> String {
+    let mut page = PageWriter::new(group);
+    page.problems(problems);
+    page.finish()
 }
 
-#[derive(Debug)]
-struct GroupScrape {
-    group: GroupSnapshot,
-    is_up: bool,
-}
-
-impl Collector for GroupScrape {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let (mut page, GroupSnapshot { status, shards, queues, roster, .. }) =
-            (PageWriter(encoder), &self.group);
-        let flag = |value: bool| {
-            [([("kind", status.kind.map_or("unknown", GroupKind::as_str))], f64::from(value))].into_iter()
-        };
+fn group_page(group: &GroupSnapshot, is_up: bool) -> String {
+    let GroupSnapshot { status, shards, queues, roster, .. } = group;
+    let mut page = PageWriter::new(group.name());
+    let flag = |value: bool| {
+        [([("kind", status.kind.map_or("unknown", GroupKind::as_str))], f64::from(value))].into_iter()
+    };
+    page.gauges("taskrunner_group_up", "Whether the whole group could be read: 1 or 0.", flag(is_up));
+    if status.error.is_none() && status.kind != Some(GroupKind::Shards) {
         page.gauges(
-            "taskrunner_group_up",
-            "Whether the whole group could be read: 1 or 0.",
-            flag(self.is_up),
-        )?;
-        if status.error.is_none() && status.kind != Some(GroupKind::Shards) {
-            page.gauges(
-                "taskrunner_group_has_leader",
-                "Whether an instance holds the lease: 1 or 0.",
-                flag(status.lease.leader.is_some()),
-            )?;
-        }
-        if let Some(found) = shards {
-            let held = found.shards.iter().filter(|shard| shard.leader.is_some()).count();
-            let known = roster.as_ref().map_or(found.shards.len(), |roster| roster.shards.len());
-            let series = [("held", held), ("unheld", known - held)];
-            let series = series.map(|(state, count)| ([("state", state)], count as f64));
-            page.gauges("taskrunner_group_shards", "Shards by state.", series.into_iter())?;
-        }
-        if queues.is_empty() { Ok(()) } else { page.queues(queues) }
+            "taskrunner_group_has_leader",
+            "Whether an instance holds the lease: 1 or 0.",
+            flag(status.lease.leader.is_some()),
+        );
     }
+    if let Some(found) = shards {
+        let held = found.shards.iter().filter(|shard| shard.leader.is_some()).count();
+        let known = roster.as_ref().map_or(found.shards.len(), |roster| roster.shards.len());
+        let series = [("held", held), ("unheld", known - held)];
+        let series = series.map(|(state, count)| ([("state", state)], count as f64));
+        page.gauges("taskrunner_group_shards", "Shards by state.", series.into_iter());
+    }
+    if !queues.is_empty() {
+        page.queues(queues);
+    }
+    page.finish()
 }

@@ -1,14 +1,10 @@
 //! A task runner's Prometheus page.
 
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use prometheus_client::collector::Collector;
-use prometheus_client::encoding::DescriptorEncoder;
-
 use super::TaskRunner;
-use super::page::{PageWriter, render};
+use super::page::PageWriter;
 use crate::base::Instant;
 use crate::runner::diagnosis::of_queue;
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
@@ -34,12 +30,17 @@ impl TaskRunner {
     #[doc(alias = "prometheus")]
     #[must_use]
     pub fn metrics(&self) -> String {
-        let scrape = Scrape {
-            instance: Arc::clone(&self.instance),
-            queues: self.read_queues(),
-            hung: self.hung_workers().count,
-        };
-        self.instance.elector.metrics() + &render(&self.instance.store.keys.group, scrape)
+        let (queues, group) = (self.read_queues(), &self.instance.store.keys.group);
+        let leader = self.instance.elector.status().leader;
+        let diagnose =
+            |(name, read): (&String, _)| of_queue((group, leader.as_ref()), (name, read), STUCK_AFTER, false);
+
+        let mut page = PageWriter::new(group);
+        page.problems(&Vec::from_iter(queues.iter().flat_map(diagnose)));
+        page.queues(&queues);
+        self.write_workers(&mut page);
+        self.write_tasks(&mut page);
+        self.instance.elector.metrics() + &page.finish()
     }
 
     fn read_queues(&self) -> QueueSnapshots {
@@ -74,47 +75,29 @@ impl TaskRunner {
         relate_queues(&mut queues);
         queues
     }
-}
 
-/// The sources of one page.
-struct Scrape {
-    instance: Arc<Instance>,
-    queues: QueueSnapshots,
-    hung: usize,
-}
-
-impl Collector for Scrape {
-    fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let mut page = PageWriter(encoder);
-        let (group, leader) = (&self.instance.store.keys.group, self.instance.elector.status().leader);
-        let diagnose =
-            |(name, read): (&String, _)| of_queue((group, leader.as_ref()), (name, read), STUCK_AFTER, false);
-        page.problems(&Vec::from_iter(self.queues.iter().flat_map(diagnose)))?;
-        page.queues(&self.queues)?;
-        self.write_workers(&mut page)?;
-        self.write_tasks(&mut page)
-    }
-}
-
-impl Scrape {
-    fn write_workers(&self, page: &mut PageWriter<'_>) -> fmt::Result {
+    fn write_workers(&self, page: &mut PageWriter) {
         let Instance { pool, queues, counters, .. } = &*self.instance;
         let mut gauge = |name, help, value| page.gauges(name, help, [([], value)].into_iter());
-        gauge("taskrunner_workers", "The size of this instance's worker pool.", pool.target().into())?;
-        gauge("taskrunner_workers_busy", "Workers that are running a task.", pool.busy().into())?;
-        gauge("taskrunner_workers_hung", "Busy workers whose task should have ended.", self.hung as f64)?;
+        gauge("taskrunner_workers", "The size of this instance's worker pool.", pool.target().into());
+        gauge("taskrunner_workers_busy", "Workers that are running a task.", pool.busy().into());
+        gauge(
+            "taskrunner_workers_hung",
+            "Busy workers whose task should have ended.",
+            self.hung_workers().count as f64,
+        );
         let queues = || queues.iter().map(|queue| [("queue", &*queue.store.name)]).zip(&counters.queues);
         let dead = queues().map(|(labels, counters)| (labels, counters.dead_letters.load(Ordering::Relaxed)));
-        page.counters("taskrunner_dead_letters", "Tasks that became dead letters.", dead)?;
+        page.counters("taskrunner_dead_letters_total", "Tasks that became dead letters.", dead);
         let rejected = queues().map(|(labels, counters)| (labels, counters.rejected.load(Ordering::Relaxed)));
         page.counters(
-            "taskrunner_rejected_deliveries",
+            "taskrunner_rejected_deliveries_total",
             "Deliveries of unknown or unreadable tasks.",
             rejected,
-        )
+        );
     }
 
-    fn write_tasks(&self, page: &mut PageWriter<'_>) -> fmt::Result {
+    fn write_tasks(&self, page: &mut PageWriter) {
         let Instance { handlers, queues, .. } = &*self.instance;
         let mut tasks = Vec::new();
         for (name, handler) in handlers {
@@ -126,16 +109,10 @@ impl Scrape {
         let runs = tasks.iter().flat_map(|&([queue, task], metrics)| {
             metrics.outcomes().map(move |(outcome, count)| ([queue, task, ("outcome", outcome)], count))
         });
-        page.counters("taskrunner_task_runs", "Finished runs by outcome.", runs)?;
+        page.counters("taskrunner_task_runs_total", "Finished runs by outcome.", runs);
         let durations = tasks.iter().map(|(labels, metrics)| (*labels, &metrics.duration));
-        page.histograms("taskrunner_task_duration_seconds", "Run time, including middleware.", durations)?;
+        page.histograms("taskrunner_task_duration_seconds", "Run time, including middleware.", durations);
         let waits = tasks.iter().map(|(labels, metrics)| (*labels, &metrics.wait));
-        page.histograms("taskrunner_task_wait_seconds", "Time in the queue before a run.", waits)
-    }
-}
-
-impl fmt::Debug for Scrape {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Scrape").field("queues", &self.queues).finish_non_exhaustive()
+        page.histograms("taskrunner_task_wait_seconds", "Time in the queue before a run.", waits);
     }
 }

@@ -145,8 +145,7 @@ impl TaskMetrics {
     }
 }
 
-/// A histogram of durations without a lock. That of `prometheus-client` takes one for each value, on which all
-/// workers would contend.
+/// A histogram of durations without a lock, on which all workers would contend.
 #[derive(Debug, Default)]
 pub(crate) struct AtomicHistogram {
     sum_micros: AtomicU64,
