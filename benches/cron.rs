@@ -88,7 +88,8 @@ fn start_machines(server: &Server, crontab: &str, machines: usize) -> Vec<Proces
     fs::write(&file, crontab).expect("a file can be written");
     Vec::from_iter((0..machines).map(|_| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
-        command.args(["cron", "--group", GROUP, "--redis", &server.url()]).arg(&file);
+        command.args(["cron", "--group", GROUP, "--zone", "UTC", "--redis", &server.url()]).arg(&file);
+        command.envs([harness::command_line::AT_HOME]);
         Process::capture(command.env_remove("RUST_LOG").stdin(Stdio::null()))
     }))
 }

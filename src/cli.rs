@@ -11,6 +11,7 @@
 //! | `process` | starts, watches and stops the user's command |
 //! | `http` | the server behind `--http` and the dashboard |
 //! | `output` | printing, the log, and exit statuses |
+//! | `text` | decodes the text files that users give us |
 
 #![allow(clippy::disallowed_macros, reason = "the program installs its own logger, which does not panic")]
 
@@ -23,6 +24,7 @@ mod output;
 mod process;
 mod release_link;
 mod search;
+mod text;
 
 use std::ffi::OsString;
 use std::process::ExitCode;

@@ -8,6 +8,8 @@
 mod cron;
 #[cfg(feature = "runner")]
 mod definition;
+#[cfg(feature = "runner")]
+mod duration;
 pub(crate) mod interval;
 #[cfg(feature = "runner")]
 mod timing;
@@ -17,6 +19,6 @@ mod zone;
 #[cfg(feature = "runner")]
 pub(crate) use timing::ScheduleTiming;
 #[cfg(feature = "cli")]
-pub(crate) use zone::time_zone;
+pub(crate) use {cron::DayReadings, duration::parse_duration, zone::time_zone};
 #[cfg(feature = "runner")]
 pub use {definition::Schedule, timing::Missed};

@@ -31,6 +31,7 @@ pub(crate) mod errors;
 mod forget;
 mod group;
 mod lease;
+pub(super) mod local_zone;
 mod problems;
 #[cfg(test)]
 mod properties;

@@ -11,11 +11,12 @@ mod file;
 mod job_table;
 mod job_thread;
 mod lint;
-mod local_zone;
 mod open_files;
+mod refusals;
 pub(super) mod scheduled_job;
 mod shell;
 mod syntax;
+mod watch;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -27,6 +28,7 @@ use signal_hook::consts::{SIGHUP, SIGTERM};
 use self::file::CrontabFile;
 use self::job_table::JobTable;
 use self::job_thread::JobEvent;
+use self::watch::Version;
 use super::args::CronOptions;
 use super::http::BoundAddress;
 use super::output::{CliError, allow_full_log, announce, io_error, report, thread_refused};
@@ -41,6 +43,8 @@ use crate::jobs::crontab::edition::LoadCause;
 const LOGIN_WAIT: Duration = Duration::from_secs(2);
 /// How long the last leases may take to be released.
 const RELEASE_LIMIT: Duration = Duration::from_secs(10);
+/// The exit status of `--check` for a valid file with a job that cannot succeed on this machine.
+const WILL_FAIL: u8 = 3;
 
 /// Runs the crontab until a stop signal arrives. With `--check`, it only checks the file.
 pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
@@ -56,7 +60,7 @@ pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
         _ => {
             let crontab = CrontabFile::new(options, reaper).load()?;
             check::print(&crontab)?;
-            Ok(ExitCode::SUCCESS)
+            Ok(if crontab.will_fail { ExitCode::from(WILL_FAIL) } else { ExitCode::SUCCESS })
         }
     }
 }
@@ -121,14 +125,18 @@ fn run_until_stopped(jobs: &mut JobTable<'_>, wakeups: &Wakeups, mut file: Cront
         let pause = jobs.advance();
         match wakeups.wait(jobs, pause) {
             Some(signal) if STOP_SIGNALS.contains(&signal) => return signal,
-            Some(SIGHUP) => reload(&mut file, jobs),
+            Some(SIGHUP) => reload(&mut file, None, jobs),
             _ => {}
+        }
+        // The pause ends with the next poll at the latest.
+        if let Some(saved) = file.take_saved() {
+            reload(&mut file, Some(saved), jobs);
         }
     }
 }
 
-fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
-    match file.reload() {
+fn reload(file: &mut CrontabFile<'_>, saved: Option<Version>, jobs: &mut JobTable<'_>) {
+    match file.reload(saved) {
         Ok(crontab) => {
             let job_count = crontab.jobs.len();
             jobs.load(crontab, LoadCause::Reload);
@@ -136,6 +144,7 @@ fn reload(file: &mut CrontabFile<'_>, jobs: &mut JobTable<'_>) {
         }
         Err(CliError::Usage(error) | CliError::Runtime(error)) => {
             report(&format!("not reloaded, so the old jobs go on: {error}"));
+            jobs.record_refusal(&error);
         }
         // This error has no message left to report.
         Err(CliError::Status(_)) => {}

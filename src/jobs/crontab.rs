@@ -17,7 +17,9 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime};
 
 use crate::election::{LeaseStore, instance_name, keys};
-use crate::records::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, MachineState};
+use crate::records::crontab::{
+    CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, MachineState, Refusal,
+};
 use crate::records::fields;
 use crate::records::store::{RawRecord, lend_records};
 
@@ -43,6 +45,7 @@ pub struct CrontabRecord {
     /// The live ones.
     pub machines: Vec<CrontabMachine>,
     pub(crate) failures: Vec<MachineFailure>,
+    pub(crate) refusals: Vec<Refusal>,
     /// Whether a machine that is locked out waits to hear from another.
     pub(crate) seeks_volunteer: bool,
     pub(super) revision: String,
@@ -119,6 +122,8 @@ impl CrontabRecord {
         machines.retain(|it| now.duration_since(it.seen_at).is_ok_and(|age| age < ENTRY_LASTS));
         let mut failures = record.get(fields::FAILURES).unwrap_or_default();
         failures.retain(|failure| machines.iter().any(|it| it.id == failure.machine));
+        let mut refusals = record.get(fields::REFUSALS).unwrap_or_default();
+        refusals.retain(|refusal| machines.iter().any(|it| it.id == refusal.machine));
         Self {
             now,
             requested: record.get(fields::REQUESTED),
@@ -127,6 +132,7 @@ impl CrontabRecord {
             loads: record.get(fields::LOADS),
             machines,
             failures,
+            refusals,
             seeks_volunteer: record.text(fields::LOCKED_OUT).is_some_and(|request| !request.is_empty()),
             revision: record.text(fields::REVISION).unwrap_or_default().to_owned(),
         }

@@ -73,6 +73,14 @@ pub(crate) struct MachineFailure {
     pub(crate) error: String,
 }
 
+/// Why a machine has not loaded its edited file. Stored as a line `SINCE MACHINE`, a tab and the error.
+#[derive(Clone, Debug)]
+pub(crate) struct Refusal {
+    pub(crate) machine: String,
+    pub(crate) since: SystemTime,
+    pub(crate) error: String,
+}
+
 /// Which files the machines have had, oldest first. Stored as lines `FILE NAME`, since an id does not outlast a restart.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Loads(Vec<(String, String)>);
@@ -163,6 +171,20 @@ impl Parse for MachineFailure {
 impl Encode for MachineFailure {
     fn encode(&self) -> String {
         format!("{} {} {}\t{}", self.since.encode(), self.job, self.machine, self.error)
+    }
+}
+
+impl Parse for Refusal {
+    fn parse(text: &str) -> Option<Self> {
+        let (head, error) = text.split_once('\t')?;
+        let (since, machine) = Parse::parse(head)?;
+        Some(Self { machine, since, error: error.to_owned() })
+    }
+}
+
+impl Encode for Refusal {
+    fn encode(&self) -> String {
+        format!("{} {}\t{}", self.since.encode(), self.machine, self.error)
     }
 }
 

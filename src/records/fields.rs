@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::time::SystemTime;
 
-use super::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure};
+use super::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, Refusal};
 use super::entries::{RunRecord, TermFailure, TermRecord};
 use super::failed_runs::FailedRuns;
 use super::streak::FailedTerms;
@@ -97,6 +97,7 @@ fields! { of_crontab:
     EDITION: Edition = "edition",
     MACHINES: Vec<CrontabMachine> = "machines",
     FAILURES: Vec<MachineFailure> = "failures",
+    REFUSALS: Vec<Refusal> = "refusals",
     /// A machine's request for a volunteer, or empty once it has its answer. `seek_volunteer.lua` writes it.
     LOCKED_OUT: String = "locked_out",
     VOLUNTEER: (SystemTime, String) = "volunteer",

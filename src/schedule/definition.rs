@@ -150,6 +150,24 @@ impl Schedule {
         self.timing.as_ref().map_or("", |timing| &timing.text)
     }
 
+    /// Notes that it has no due time, so that no later call searches thousands of years for one.
+    #[cfg(feature = "cli")]
+    pub(crate) fn never_due(self) -> Self {
+        Self { timing: self.timing.map(ScheduleTiming::never_due), ..self }
+    }
+
+    /// Whether it has a fixed interval, which no time zone changes.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_interval(&self) -> bool {
+        self.timing().starts_with("every ")
+    }
+
+    /// How to write each meaning of its expression, if cron would run that on other days.
+    #[cfg(feature = "cli")]
+    pub(crate) fn day_readings(&self) -> Option<super::DayReadings> {
+        self.timing.as_ref().ok()?.day_readings()
+    }
+
     /// The occurrence to run now, if any, and the value of `done_until` once it has run.
     #[cfg(feature = "cli")]
     pub(crate) fn plan(

@@ -11,7 +11,8 @@ use jiff::Timestamp;
 use jiff::tz::{AmbiguousOffset, TimeZone};
 
 use super::cron;
-use super::interval::{UNITS, schedule_text};
+use super::duration::parse_duration;
+use super::interval::schedule_text;
 use super::zone::time_zone;
 use crate::base::millis;
 
@@ -70,6 +71,9 @@ enum Rule {
     Cron(Arc<Cron>, TimeZone),
     /// Milliseconds.
     Every(u64),
+    /// A cron expression that is known to match no date.
+    #[cfg(feature = "cli")]
+    Never,
 }
 
 impl ScheduleTiming {
@@ -109,6 +113,18 @@ impl ScheduleTiming {
         Self::every(parse_interval(interval)?)
     }
 
+    #[cfg(feature = "cli")]
+    pub(super) fn never_due(self) -> Self {
+        Self { rule: Rule::Never, ..self }
+    }
+
+    /// How to write each meaning of this expression, if cron would run it on other days.
+    #[cfg(feature = "cli")]
+    pub(super) fn day_readings(&self) -> Option<cron::DayReadings> {
+        let Rule::Cron(parsed, _) = &self.rule else { return None };
+        cron::day_readings(self.text.rsplit_once(' ')?.0, parsed)
+    }
+
     /// The times for which to add a task now, at most `most`, and up to when the schedule is done then. All in Unix ms.
     pub(crate) fn plan(
         &self,
@@ -139,6 +155,8 @@ impl ScheduleTiming {
     pub(crate) fn next_after(&self, ms: u64) -> Option<u64> {
         match &self.rule {
             Rule::Every(interval) => (ms / interval + 1).checked_mul(*interval),
+            #[cfg(feature = "cli")]
+            Rule::Never => None,
             Rule::Cron(cron, zone) => {
                 let at = Timestamp::from_millisecond(i64::try_from(ms).ok()?).ok()?;
                 let next = match cron.determine_job_type() {
@@ -174,20 +192,7 @@ fn next_fixed_time(cron: &Cron, zone: &TimeZone, after: Timestamp) -> Option<Tim
     }
 }
 
-/// Parses an interval such as `30s` or `1h30m`.
 fn parse_interval(text: &str) -> Result<Duration, String> {
-    let sum = || {
-        let (mut rest, mut ms) = (text, 0_u64);
-        while !rest.is_empty() {
-            let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-            let (unit, tail) = tail.split_at(tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len()));
-            let (_, length) = UNITS.into_iter().find(|(name, _)| *name == unit)?;
-            ms = ms.checked_add(number.parse::<u64>().ok()?.checked_mul(length)?)?;
-            rest = tail;
-        }
-        Some(Duration::from_millis(ms))
-    };
-    sum().ok_or_else(|| {
-        format!("{text:?} is not an interval; use whole numbers of d, h, m, s or ms, like \"1h30m\"")
-    })
+    parse_duration(text)
+        .map_err(|cause| format!("{text:?} is not an interval: {cause}; write one like \"1h30m\""))
 }

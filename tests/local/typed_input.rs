@@ -166,16 +166,18 @@ fn every_duration_option_explains_an_invalid_value() {
 }
 
 #[test]
-fn a_misleading_duration_keeps_its_meaning_and_gets_a_warning() {
-    for (line, typed, parts) in [
-        ("campaign --group g --ttl _", "15M", ["--ttl 15M: M means months; write 15m", "(39450240s)"]),
-        ("campaign --group g --jitter _", "1 30m", ["is read as 130m", "(7800s)"]),
-        ("run --group g --try --grace _ -- true", "1h 5M", ["write 1h 5m for minutes", "refused"]),
-        ("run --group g --once-per _ -- true", "0", ["every machine may run", "refused"]),
-        ("queue dead list --group g --newer-than _", "30M", ["or 30months", "refused"]),
-    ] {
-        assert_contains(&printed(&mut command(line, &[typed])), &parts);
-    }
+fn a_misleading_duration_is_refused() {
+    assert_rejected(&["--every", "5M"], &["--every", "m for minutes, or months"]);
+    assert_rejected(&["--grace", "1h 5M"], &["--grace", "m for minutes, or months"]);
+    assert_rejected(&["--jitter", "1 30m"], &["--jitter", "a unit is missing"]);
+    let delayed = command("queue dispatch --group g mail 1 --delay _", &["5M"]);
+    assert_contains(&refused(delayed), &["--delay", "m for minutes, or months"]);
+}
+
+#[test]
+fn a_period_of_zero_gets_a_warning() {
+    let text = printed(&mut command("run --group g --once-per _ -- true", &["0"]));
+    assert_contains(&text, &["every machine may run", "refused"]);
 }
 
 #[test]
@@ -338,8 +340,8 @@ fn rust_log_hides_warnings_only_when_it_says_so() {
         ("\"ERROR\"\r", false),
         ("taskrunner=error", false),
     ] {
-        let text = printed(command("campaign --group g --ttl 1M", &[]).env("RUST_LOG", value));
-        assert_eq!(text.contains("M means months"), warns, "{value:?}: {text}");
+        let text = printed(command("run --group g --once-per 0 --ttl 0 -- true", &[]).env("RUST_LOG", value));
+        assert_eq!(text.contains("--once-per is zero"), warns, "{value:?}: {text}");
     }
 }
 

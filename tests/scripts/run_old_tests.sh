@@ -162,7 +162,8 @@ link_package
 REDIS_SERVER=$(old_server)
 export REDIS_SERVER PATH=$PATH:$PWD/target/servers
 host=$(rustc --print host-tuple | tr a-z- A-Z_)
-export "CARGO_TARGET_${host}_RUNNER=timeout --foreground --verbose --kill-after 10 30m"
+# That release's crontabs name no directory, so each must start in the home directory.
+export "CARGO_TARGET_${host}_RUNNER=env HOME=. timeout --foreground --verbose --kill-after 10 30m"
 results=$(mktemp -d)
 trap 'rm -rf "$results"' EXIT
 touch "$results/failed"

@@ -15,6 +15,7 @@ use std::process::Command;
 use std::time::{Duration, Instant, SystemTime};
 use std::{env, fs, thread};
 
+use harness::command_line::AT_HOME;
 use harness::{CAP, Journal, Process, Server, eventually, rounds, unique_group};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -175,8 +176,8 @@ impl Group {
         let mut command = Command::new(program);
         command.args(["cron", "--group", &self.name, "--redis", &self.url]).env_remove("RUST_LOG");
         // A lost lease would repeat a run without a kill, so the leases outlast a stall of a second.
-        command.args(["--ttl", "3s", "--wait", "1s"]).arg(self.dir.join("crontab"));
-        command.env("JOURNAL", &self.journal);
+        command.args(["--ttl", "3s", "--wait", "1s", "--zone", "UTC"]).arg(self.dir.join("crontab"));
+        command.env("JOURNAL", &self.journal).envs([AT_HOME]);
         command
     }
 

@@ -29,7 +29,7 @@ pub(crate) struct CronOptions {
     #[arg(long)]
     pub(crate) check: bool,
 
-    /// Time zone of the jobs above any CRON_TZ, such as Europe/Berlin [default: UTC]
+    /// Time zone of the jobs above any CRON_TZ, such as Europe/Berlin; they need one unless this machine is in UTC
     #[arg(long, value_name = "ZONE")]
     pub(crate) zone: Option<String>,
 
@@ -119,7 +119,8 @@ name it and set its options:
 For `status`, `history` and `job`, that job's group is shop/backup.";
 
 pub(super) const NOTES: &str = "\
-SIGHUP reloads the file. If it has an error, the old jobs go on.
+A saved file is read again within seconds, and at once after SIGHUP. If it has
+an error, the old jobs go on.
 SIGTERM hands the idle jobs over, and lets the running ones finish. SIGINT or a
 second signal stops them, and another machine repeats those runs.
 
@@ -129,6 +130,7 @@ Exit status:
   0        --check found no error
   1        Redis refused the login, or the system refused a resource
   2        invalid option, URL or file
+  3        --check found that a job or --notify will fail on this machine
   128 + N  signal N stopped it";
 
 pub(super) const JOB_NOTES: &str = "\

@@ -7,6 +7,7 @@ use super::RedisOptions;
 use super::values::listen_address;
 use crate::base::read_limited;
 use crate::cli::output::{CliError, usage};
+use crate::cli::text::decoded;
 
 pub(crate) const PASSWORD_VARIABLE: &str = "TASKRUNNER_DASHBOARD_PASSWORD";
 
@@ -42,21 +43,16 @@ pub(crate) struct DashboardOptions {
 
 impl DashboardOptions {
     pub(crate) fn password(&self) -> Result<Option<String>, CliError> {
-        let (source, text) = match (&self.password_file, env::var_os(PASSWORD_VARIABLE)) {
-            // The message omits the path, in case it is the password itself.
-            (Some(path), _) => (
-                "--password-file",
-                read_limited(path)
-                    .and_then(|bytes| io::read_to_string(&bytes[..]))
-                    .map_err(|error| format!("cannot read the file: {error}")),
-            ),
-            (None, Some(value)) => {
-                (PASSWORD_VARIABLE, value.into_string().map_err(|_| "invalid UTF-8".to_owned()))
-            }
+        let (source, bytes) = match (&self.password_file, env::var_os(PASSWORD_VARIABLE)) {
+            (Some(path), _) => ("--password-file", read_limited(path)),
+            (None, Some(value)) => (PASSWORD_VARIABLE, Ok(value.into_encoded_bytes())),
             (None, None) => return Ok(None),
         };
-        let text = text.map_err(|error| usage(format!("{source}: {error}")))?;
-        match text.trim_start_matches('\u{feff}').trim() {
+        // The message omits the path, in case it is the password itself.
+        let bytes = bytes.map_err(|error| usage(format!("{source}: cannot read the file: {error}")))?;
+        let text = io::read_to_string(decoded(&bytes[..]))
+            .map_err(|_| usage(format!("{source}: invalid UTF-8; save the password in that encoding")))?;
+        match text.trim() {
             "" => Err(usage(format!("{source}: the password is empty"))),
             password if password.contains(char::is_control) => {
                 Err(usage(format!("{source}: the password must be a single line without control characters")))

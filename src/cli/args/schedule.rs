@@ -4,11 +4,12 @@ use std::time::{Duration, SystemTime};
 
 use clap::{ArgGroup, ValueEnum};
 
+use super::local_zone::missing_zone;
 use super::values::{duration, retries, retry_delay, shell_mistake, with_hint};
 use crate::cli::output::secrets::is_secret;
 use crate::cli::output::{CliError, usage};
 use crate::jobs::planner::Timetable;
-use crate::schedule::{Missed, Schedule, time_zone};
+use crate::schedule::{DayReadings, Missed, Schedule, parse_duration, time_zone};
 
 /// Set on each option, because a conflict with a group names all its members, given or not.
 const OTHER_MODES: [&str; 5] = ["restart", "once_per", "on_failure", "try_once", "try_for"];
@@ -21,10 +22,10 @@ pub(crate) struct ScheduleOptions {
     #[arg(conflicts_with_all = OTHER_MODES)]
     cron: Option<String>,
 
-    /// Time zone for --cron, such as Europe/Berlin
-    #[arg(long, value_name = "ZONE", default_value = "UTC", requires = "cron", conflicts_with = "every")]
+    /// Time zone for --cron, such as Europe/Berlin; required unless this machine is in UTC
+    #[arg(long, value_name = "ZONE", requires = "cron", conflicts_with = "every")]
     #[arg(conflicts_with_all = OTHER_MODES)]
-    zone: String,
+    zone: Option<String>,
 
     /// Stay up, and run the command on one machine at every multiple of this interval
     #[arg(long, value_name = "DURATION", value_parser = duration)]
@@ -83,31 +84,49 @@ impl ScheduleOptions {
     }
 
     pub(crate) fn parse(&self) -> Result<Option<Timetable>, CliError> {
-        let zone_alone = Schedule::cron("* * * * *", self.zone.trim());
+        let zone = self.zone.as_deref().unwrap_or("UTC").trim();
+        let zone_alone = Schedule::cron("* * * * *", zone);
         let (option, schedule) = match (&self.cron, self.every) {
             // The parser's message may quote a part of the value, which masking would miss.
             (Some(cron), _) if is_secret(cron) => return Err(usage("--cron: not a cron expression")),
             (Some(_), _) if zone_alone.validate(SystemTime::now()).is_err() => ("--zone", zone_alone),
-            (Some(cron), _) => ("--cron", Schedule::cron(cron, self.zone.trim())),
+            (Some(cron), _) => ("--cron", Schedule::cron(cron, zone)),
             (None, Some(interval)) => ("--every", Schedule::every(interval)),
             (None, None) => return Ok(None),
         };
         let warning = schedule.validate(SystemTime::now()).map_err(|error| {
-            let hint = self.cron.iter().chain([&self.zone]).find_map(|value| shell_mistake(value.trim()));
+            let hint = self.cron.iter().chain(&self.zone).find_map(|value| shell_mistake(value.trim()));
             usage(with_hint(format!("{option}: {error}"), hint))
         })?;
-        if let Some(warning) = warning.or_else(|| zone_warning(&schedule, self.zone.trim())) {
+        if let Some(difference) = self.difference_from_cron(&schedule) {
+            return Err(usage(format!("--cron: {difference}")));
+        }
+        if let Some(warning) = warning.or_else(|| zone_warning(&schedule, zone)) {
             log::warn!("{option}: {warning}");
         }
         let missed = self.missed.into();
         let Self { max_late, retries, retry_delay, .. } = *self;
         Ok(Some(Timetable { schedule, missed, max_late, retries, retry_delay }))
     }
+
+    /// Why the same expression would be due at other times in a crontab, and how to choose between the two.
+    fn difference_from_cron(&self, schedule: &Schedule) -> Option<String> {
+        if let Some(DayReadings { both, either }) = schedule.day_readings() {
+            return Some(format!(
+                "cron requires both day fields to match if one starts with *; write '{both}' to run on the same days as \
+                 cron, or '{either}' to keep running when either matches"
+            ));
+        }
+
+        // An expression may begin with `CRON_TZ=UTC`.
+        let names_zone = self.zone.is_some() || self.cron.as_ref().is_some_and(|cron| cron.contains("TZ="));
+        if names_zone || schedule.is_interval() { None } else { missing_zone("--zone ") }
+    }
 }
 
 /// A warning if the zone looks as if it would shift an interval's due times.
 pub(crate) fn zone_warning(schedule: &Schedule, zone: &str) -> Option<String> {
-    let interval = humantime::parse_duration(schedule.timing().strip_prefix("every ")?).ok()?;
+    let interval = parse_duration(schedule.timing().strip_prefix("every ")?).ok()?;
     let offset = time_zone(zone)?.to_offset(jiff::Timestamp::now()).seconds().unsigned_abs();
     (!(u128::from(offset) * 1000).is_multiple_of(interval.as_millis())).then(|| {
         format!("@every counts from the Unix epoch in UTC, and ignores {zone}; for local times, write five time fields")

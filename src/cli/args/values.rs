@@ -4,10 +4,9 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use humantime::DurationError;
-
 use crate::cli::output::secrets::{MASK, is_pem, is_secret, may_be_secret};
 use crate::records::Standby;
+use crate::schedule::parse_duration;
 
 pub(super) const PEM_TEXT: &str = "expected the path of a PEM file, not its contents";
 
@@ -18,25 +17,7 @@ const LONGEST_SAMPLE: Duration = Duration::from_secs(24 * 60 * 60);
 const LONGEST_GRACE: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let text = text.trim();
-    humantime::parse_duration(text).map_err(|error| {
-        let cause = match error {
-            DurationError::Empty => "the value is empty",
-            DurationError::NumberOverflow => "the number is too large or has too many decimals",
-            DurationError::UnknownUnit { unit, .. } if unit.is_empty() => "the unit is missing",
-            DurationError::UnknownUnit { .. } => "unknown unit (use ms, s, m, h or d, in lower case)",
-            _ if text.starts_with('-') => "a duration cannot be negative",
-            _ if text.contains(',') => "commas are not allowed (use a decimal point)",
-            _ => "expected a number and a unit",
-        };
-        format!("{cause}; write a duration like 5s or 250ms")
-    })
-}
-
-/// Whether only white space separates two numbers, as in `1 30s`, which [`duration`] reads as `130s`.
-pub(super) fn joins_numbers(text: &str) -> bool {
-    let words = Vec::from_iter(text.split_whitespace());
-    words.windows(2).any(|pair| pair[0].ends_with(char::is_numeric) && pair[1].starts_with(char::is_numeric))
+    parse_duration(text).map_err(|cause| format!("{cause}; write a duration like 5s or 250ms"))
 }
 
 pub(super) fn grace_period(text: &str) -> Result<Duration, String> {

@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use clap::{ArgMatches, Command};
 
-use super::values::joins_numbers;
 use crate::cli::output::secrets::{self, MASK};
-use crate::runner::model::Cutoff;
 
 /// Checks every value of the chosen subcommand, and hides misplaced secrets from all later output.
 pub(crate) fn review(command: &Command, matches: &ArgMatches) {
@@ -22,10 +20,10 @@ pub(crate) fn review(command: &Command, matches: &ArgMatches) {
         let option = arg.get_long().map_or_else(|| "an argument".to_owned(), |long| format!("--{long}"));
         for value in matches.try_get_raw(id).ok().flatten().into_iter().flatten() {
             let value = value.to_string_lossy();
-            if let Ok(Some(duration)) = matches.try_get_one(id) {
-                review_duration(&option, value.trim(), *duration);
-            } else if let Ok(Some(Cutoff::Age(age))) = matches.try_get_one(id) {
-                review_duration(&option, value.trim(), *age);
+            if id == "once_per" && matches.get_one(id) == Some(&Duration::ZERO) {
+                log::warn!(
+                    "--once-per is zero, so every machine may run the command; set it to the job's interval"
+                );
             } else if secrets::is_secret(&value) && !option.starts_with("--tls") {
                 // The TLS options are left out because reading the file fails with a better message.
                 secrets::hide(&value);
@@ -35,22 +33,5 @@ pub(crate) fn review(command: &Command, matches: &ArgMatches) {
                 );
             }
         }
-    }
-}
-
-fn review_duration(option: &str, text: &str, duration: Duration) {
-    // No other unit has an upper-case letter.
-    if text.contains('M') {
-        let (minutes, months) = (text.replace('M', "m"), text.replace('M', "months"));
-        log::warn!(
-            "{option} {text}: M means months; write {minutes} for minutes, or {months} if you mean months"
-        );
-    }
-    if joins_numbers(text) {
-        let joined = String::from_iter(text.split_whitespace());
-        log::warn!("{option} {text} is read as {joined}; give each number a unit");
-    }
-    if option == "--once-per" && duration.is_zero() {
-        log::warn!("--once-per is zero, so every machine may run the command; set it to the job's interval");
     }
 }

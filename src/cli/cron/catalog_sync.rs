@@ -11,7 +11,9 @@ use crate::jobs::RunLog;
 use crate::jobs::crontab::CrontabRecord;
 use crate::jobs::crontab::catalog::{Catalog, Listing};
 use crate::jobs::crontab::edition::{LoadCause, LoadedFile};
-use crate::records::crontab::{CrontabMachine, Edition, Listed, Loads, MachineFailure, MachineState};
+use crate::records::crontab::{
+    CrontabMachine, Edition, Listed, Loads, MachineFailure, MachineState, Refusal,
+};
 
 const HEARTBEAT: Duration = Duration::from_secs(10);
 /// How many removed jobs one poll looks at.
@@ -39,6 +41,8 @@ pub(super) struct CatalogSync<'a> {
     has_guessed_rollback: bool,
     /// Whether this machine has started with a file that the group has replaced.
     pub(super) is_stale: bool,
+    /// Why a later version of the file was not loaded.
+    pub(super) refusal: Option<String>,
 }
 
 impl<'a> CatalogSync<'a> {
@@ -63,6 +67,7 @@ impl<'a> CatalogSync<'a> {
             has_run_beside_newest: false,
             has_guessed_rollback: false,
             is_stale: false,
+            refusal: None,
         }
     }
 
@@ -83,6 +88,7 @@ impl<'a> CatalogSync<'a> {
         };
         (self.loaded_at, self.is_catalog_new) = (None, true);
         self.has_guessed_rollback = false;
+        self.refusal = None;
     }
 
     /// What the catalog says about each name, if it or the file has changed since the last call.
@@ -112,7 +118,7 @@ impl<'a> CatalogSync<'a> {
                 self.note(&record, Catalog(entries));
             }
         }
-        let is_heartbeat_due = self.renew_entry(&mut record, state);
+        let is_heartbeat_due = self.renew_entry(&mut record, state) | self.renew_refusal(&mut record);
         let newest = record.machines.iter().filter(|machine| record.is_newest(&machine.file));
         let newest_seen_at = newest.map(|machine| machine.seen_at).max();
         self.has_run_beside_newest |= self.loaded_at.is_some() && newest_seen_at > self.loaded_at;
@@ -242,6 +248,17 @@ impl<'a> CatalogSync<'a> {
         let loaded_at = stored.as_ref().map(|it| it.loaded_at).or(self.loaded_at).unwrap_or(now);
         record.machines.push(CrontabMachine { id, file, loaded_at, seen_at: now, state });
         stored.is_none_or(|it| it.state != state || now >= it.seen_at + HEARTBEAT)
+    }
+
+    /// Returns whether the stored refusal is out of date.
+    fn renew_refusal(&self, record: &mut CrontabRecord) -> bool {
+        let machine = self.shards.id();
+        let stored = record.refusals.extract_if(.., |it| it.machine == machine).last();
+        if let Some(error) = self.refusal.clone() {
+            let since = stored.as_ref().map_or(record.now, |it| it.since);
+            record.refusals.push(Refusal { machine: machine.to_owned(), since, error });
+        }
+        stored.map(|it| it.error) != self.refusal
     }
 
     fn retire_removed(&mut self) {

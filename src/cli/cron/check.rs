@@ -18,12 +18,13 @@ pub(super) fn print(crontab: &Crontab) -> Result<(), CliError> {
             let local = time_zone(&job.zone)?.to_datetime(Timestamp::try_from(time).ok()?);
             Some(local.strftime("%a %F %T").to_string())
         });
+        let next_runs = Vec::from_iter(local).join(", ");
         let note: &str = if schedule.timing().contains(" +") { " (both days must match)" } else { "" };
         [
             job.line.to_string(),
             job.name.clone(),
             schedule.timing().to_owned() + note,
-            Vec::from_iter(local).join(", "),
+            if next_runs.is_empty() { "never".to_owned() } else { next_runs },
         ]
     };
     // Wrapping would split the times.

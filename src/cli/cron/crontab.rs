@@ -6,6 +6,7 @@ mod times;
 mod variables;
 
 use std::collections::HashMap;
+use std::env;
 use std::fs::{self, File};
 use std::io::Read;
 use std::path::Path;
@@ -14,20 +15,27 @@ use std::time::{Duration, SystemTime};
 
 use self::times::{difference_from_debian, split_schedule};
 use self::variables::Variables;
-use super::local_zone::local_zone;
 use super::shell::is_known_shell;
-use super::syntax::{ends_in_background, in_foreground, mask_quoted};
+use super::syntax::{
+    ends_in_background, ends_in_escape, in_foreground, mask_quoted, starts_a_word, without_comment,
+};
 use crate::cli::args::CronOptions;
+use crate::cli::args::local_zone::is_local_zone;
 use crate::cli::args::schedule::zone_warning;
 use crate::cli::args::values::{duration, retries, retry_delay, timeout};
 use crate::cli::output::{CliError, report, usage};
 use crate::cli::process::{is_program, short_digest};
+use crate::cli::text::decoded;
 use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule};
+
+/// The variable that names the jobs' directory without changing their `HOME`.
+pub(super) const DIRECTORY: &str = "TASKRUNNER_DIRECTORY";
 
 const MAX_BYTES: u64 = 4 << 20;
 const MAX_LINE_BYTES: usize = 64 << 10;
 const MAX_JOBS: usize = 10_000;
+const NOT_UTF_8: &str = "this line is not UTF-8; save the file in that encoding";
 const OPTIONS: &str = "name, timeout, retries, retry-delay, missed and max-late";
 /// The words that a shell does not look for in the `PATH`.
 const BUILTINS: &str = ". : [ case cd command echo eval exec exit export false for if kill printf read set source test trap true \
@@ -37,6 +45,8 @@ pub(super) struct Crontab {
     pub(super) jobs: Vec<CronJob>,
     /// By this machine's clock.
     pub(super) changed_at: Option<SystemTime>,
+    /// Whether a warning says that some runs will fail.
+    pub(super) will_fail: bool,
     /// Each with its line.
     warnings: Vec<(usize, String)>,
 }
@@ -63,14 +73,26 @@ pub(super) struct Setting<'a> {
     pub(super) notifies: bool,
     /// The contents of `/etc/passwd`.
     pub(super) users: &'a str,
+    /// The `LOGNAME` that jobs inherit.
+    pub(super) login: &'a str,
 }
 
 impl CronJob {
     /// The program and the arguments that run it. The line comes last, where the keeper may add to it.
     pub(super) fn words(&self) -> Vec<String> {
         let line = in_foreground(&self.command);
-        let in_home = self.variable("HOME").map(|_| ["/bin/sh", "-c", r#"cd -- "$HOME" && exec "$@""#, "sh"]);
-        in_home.into_iter().flatten().chain([self.shell(), "-c", line]).map(str::to_owned).collect()
+        let enter = self.directory().map(|(variable, _)| format!(r#"cd -- "${variable}" && exec "$@""#));
+        let wrapper = enter.iter().flat_map(|script| ["/bin/sh", "-c", script, "sh"]);
+        wrapper.chain([self.shell(), "-c", line]).map(str::to_owned).collect()
+    }
+
+    /// The variable that names the job's directory, and its value. `None` if it stays in the directory of this process.
+    pub(super) fn directory(&self) -> Option<(&'static str, &str)> {
+        self.variables.directory(self.line).filter(|(_, path)| *path != ".")
+    }
+
+    pub(super) fn names_directory(&self) -> bool {
+        self.variables.directory(self.line).is_some()
     }
 
     /// Whether the line ends with a command in the background, in a shell that can report its result.
@@ -130,21 +152,27 @@ impl Crontab {
         let (users, zone) =
             (fs::read_to_string("/etc/passwd").unwrap_or_default(), options.zone.as_deref().unwrap_or("UTC"));
         check_zone(zone).map_err(|error| usage(format!("--zone: {error}")))?;
-        let setting = Setting { zone, notifies: options.notify.is_some(), users: &users };
+        let login = env::var("LOGNAME").unwrap_or_default();
+        let setting = Setting { zone, notifies: options.notify.is_some(), users: &users, login: &login };
         let crontab =
             Self::parse(bytes, &setting).map_err(|(line, error)| usage(format!("{path}:{line}: {error}")))?;
         crontab.warnings.iter().for_each(|(line, warning)| report(&format!("{path}:{line}: {warning}")));
+        // The advice for a missing zone may lead to this, so a running machine does not repeat it.
+        let is_moved = |job: &&CronJob| {
+            job.variable("CRON_TZ")
+                .is_some_and(|zone| !job.timetable.schedule.is_interval() && !is_local_zone(zone))
+        };
+        if options.check
+            && let Some(CronJob { line, zone, .. }) = crontab.jobs.iter().find(is_moved)
+        {
+            report(&format!(
+                "{path}:{line}: CRON_TZ puts this job in {zone}, as under cronie, but Debian's cron ignores it, and uses \
+                 the machine's zone"
+            ));
+        }
         if crontab.jobs.is_empty() {
             report(&format!(
                 "{path} has no jobs, so loading it removes all of the group's jobs and their problems"
-            ));
-        }
-        if options.zone.is_none()
-            && crontab.jobs.iter().any(|job| job.variable("CRON_TZ").is_none())
-            && let Some(local) = local_zone()
-        {
-            report(&format!(
-                "times are in UTC, but this machine's cron would use {local}; choose with --zone or CRON_TZ"
             ));
         }
         Ok(crontab)
@@ -154,17 +182,16 @@ impl Crontab {
         self.jobs.iter().map(|job| &*job.name)
     }
 
-    /// The error has its line.
+    /// Takes the result of [`read_file`]. The error has its line.
     pub(super) fn parse(bytes: &[u8], setting: &Setting<'_>) -> Result<Self, (usize, String)> {
-        let bytes = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes);
-        let ending = if bytes.contains(&b'\n') { b'\n' } else { b'\r' };
         let mut parser = Parser {
             setting,
             variables: Variables::default(),
             options: None,
-            crontab: Self { jobs: Vec::new(), changed_at: None, warnings: Vec::new() },
+            crontab: Self { jobs: Vec::new(), changed_at: None, will_fail: false, warnings: Vec::new() },
         };
-        for (number, line) in (1..).zip(bytes.split(|byte| *byte == ending)) {
+        for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
+            let ends_in_space = line.last().is_some_and(u8::is_ascii_whitespace);
             let line = line.trim_ascii();
             // Otherwise a job that is commented out would leave its name to the next one.
             if parser.options.is_some()
@@ -173,6 +200,13 @@ impl Crontab {
                 break;
             }
             parser.line(number, line).map_err(|error| (number, with_invisible_character(error, line)))?;
+
+            let job = parser.crontab.jobs.last().filter(|job| job.line == number);
+            if ends_in_space && job.is_some_and(|job| job.input.is_empty() && ends_in_escape(&job.command)) {
+                let advice = "under cron, the last backslash escapes a space that ends this line; put that space in \
+                              quotes, or remove it to keep the backslash";
+                return Err((number, advice.to_owned()));
+            }
         }
         match parser.options {
             Some((line, _)) => Err((
@@ -225,11 +259,11 @@ impl Crontab {
     }
 }
 
-pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, CliError> {
+pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, String> {
     let (path, mut bytes) = (file.display(), Vec::new());
-    let read = File::open(file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
-    if read.map_err(|error| usage(format!("cannot read {path}: {error}")))? as u64 > MAX_BYTES {
-        return Err(usage(format!("{path} is larger than {} MiB, so it is not a crontab", MAX_BYTES >> 20)));
+    let read = File::open(file).and_then(|file| decoded(file).take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| format!("cannot read {path}: {error}"))? as u64 > MAX_BYTES {
+        return Err(format!("{path} is larger than {} MiB, so it is not a crontab", MAX_BYTES >> 20));
     }
     Ok(bytes)
 }
@@ -269,19 +303,25 @@ impl Parser<'_> {
             let (_, known) = self.options.get_or_insert_with(|| (number, JobOptions::default()));
             for option in options.split_whitespace() {
                 known.set(option)?;
-                if option.contains('M') && !option.starts_with("name=") {
-                    let warning: String = format!("{option}: M means months; write m for minutes");
-                    self.crontab.warnings.push((number, warning));
-                }
             }
             return Ok(());
         }
-        match str::from_utf8(line).map_err(|_| "this line is not UTF-8; save the file in that encoding")? {
+        let text = String::from_utf8_lossy(line);
+        let is_utf8 = text.as_bytes() == line;
+        match &*text {
             "" => Ok(()),
             line if line.starts_with(|first: char| first.is_ascii_digit() || "*@~-".contains(first)) => {
                 // In cronie, a dash keeps the job out of the system's log.
-                self.job(number, line.strip_prefix('-').unwrap_or(line).trim_start())
+                let job = self.job(number, line.strip_prefix('-').unwrap_or(line).trim_start())?;
+                // The shell ignores a comment, so that can have any encoding.
+                let used = [without_comment(&job.command), &job.input];
+                if !is_utf8 && used.iter().any(|text| text.contains(char::REPLACEMENT_CHARACTER)) {
+                    return Err(NOT_UTF_8.to_owned());
+                }
+                self.crontab.jobs.push(job);
+                Ok(())
             }
+            _ if !is_utf8 => Err(NOT_UTF_8.to_owned()),
             line => self.variable(number, line),
         }
     }
@@ -295,14 +335,19 @@ impl Parser<'_> {
         let mut warn = |text: &str| self.crontab.warnings.push((number, text.to_owned()));
         match name {
             _ if value.is_empty() => {}
-            "HOME" if !Path::new(value).is_dir() => {
-                warn("HOME is not a directory on this machine, so the jobs below will fail");
+            "HOME" | DIRECTORY if !Path::new(value).is_dir() => {
+                warn(&format!("{name} is not a directory on this machine, so the jobs below will fail"));
+                self.crontab.will_fail = true;
             }
             "PATH" if value.contains('$') => {
                 warn("as in cron, variables in PATH are not expanded; write out every directory");
             }
             "RANDOM_DELAY" => warn("RANDOM_DELAY delays no job here; give the jobs different minutes"),
-            "LOGNAME" => warn("cron ignores this line, but here the jobs below get this LOGNAME"),
+            "LOGNAME" if value != self.setting.login => {
+                return Err("cron does not let a crontab change LOGNAME; remove this line, or to keep its value, start \
+                            taskrunner with the same LOGNAME"
+                    .to_owned());
+            }
             "CRON_TZ" => check_zone(value).map_err(|error| format!("CRON_TZ: {error}"))?,
             "MAILTO" if !self.setting.notifies => {
                 warn(
@@ -313,7 +358,11 @@ impl Parser<'_> {
                 warn("TZ does not change when jobs run; set CRON_TZ for that");
             }
             "SHELL" if !is_program(value.as_ref(), None) => {
-                warn("SHELL is not an executable file on this machine");
+                warn("SHELL is not an executable file on this machine, so the jobs below will fail");
+                self.crontab.will_fail = true;
+            }
+            _ if value.ends_with([' ', '\t']) => {
+                warn("this value keeps its last spaces, as under cronie, but Debian's cron removes them");
             }
             _ if mask_quoted(line).contains(" # ") => {
                 warn("as in cron, this comment is part of the value; put it on its own line");
@@ -324,7 +373,7 @@ impl Parser<'_> {
         Ok(())
     }
 
-    fn job(&mut self, number: usize, line: &str) -> Result<(), String> {
+    fn job(&mut self, number: usize, line: &str) -> Result<CronJob, String> {
         let zone = self.variables.get("CRON_TZ", number).filter(|zone| !zone.is_empty());
         let zone = zone.unwrap_or(self.setting.zone).to_owned();
         let (schedule, rest) = split_schedule(line, &zone)?;
@@ -339,6 +388,10 @@ impl Parser<'_> {
         let rest =
             rest.strip_prefix("-n").filter(|it| it.starts_with([' ', '\t'])).map_or(rest, str::trim_start);
         let (command, input) = split_input(rest);
+        // The input always ends with a line break, which is no `%` if the line ends with the backslashes.
+        if input.matches("\\\\\n").count() > usize::from(rest.ends_with(r"\\")) {
+            return Err(r"in a job's input, cron reads \\% as \%, and not as two backslashes and a line break; put the input that you mean into a file, and read it with <".to_owned());
+        }
         let not_found = self.check_command(number, &command)?;
         if self.crontab.jobs.len() >= MAX_JOBS {
             return Err(format!("a crontab can have {MAX_JOBS} jobs; split it among several groups"));
@@ -347,7 +400,7 @@ impl Parser<'_> {
             self.options.take().unwrap_or_default().1;
         let retry_delay = retry_delay.unwrap_or(Duration::from_secs(60));
         let timetable = Timetable { schedule, missed, max_late, retries, retry_delay };
-        self.crontab.jobs.push(CronJob {
+        Ok(CronJob {
             name,
             line: number,
             command,
@@ -357,8 +410,7 @@ impl Parser<'_> {
             timetable,
             timeout,
             not_found,
-        });
-        Ok(())
+        })
     }
 
     /// Returns a warning if the first word is no program.
@@ -369,10 +421,11 @@ impl Parser<'_> {
             return Err("a job has five time fields, not six; for seconds, write @every 30s".to_owned());
         }
         let is_plain = first.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
-        let home = self.variables.get("HOME", number).filter(|_| first.contains('/')).unwrap_or("");
+        let directory =
+            self.variables.directory(number).filter(|_| first.contains('/')).map_or("", |(_, path)| path);
         let path = self.variables.get("PATH", number);
         let is_found = BUILTINS.split(' ').any(|it| it == first)
-            || is_program(Path::new(home).join(first).as_ref(), path.map(AsRef::as_ref));
+            || is_program(Path::new(directory).join(first).as_ref(), path.map(AsRef::as_ref));
         // No command starts with an option, a redirection or an address, as the arguments of `mail` do.
         let may_be_user = !is_found
             && !first.contains('/')
@@ -463,6 +516,7 @@ fn program_name(command: &str) -> String {
         .find(|word| !word.contains('='))
         .filter(|_| !part.contains("='") && !part.contains("=\""));
     let name = word
+        .filter(|word| starts_a_word(command, command.substr_range(word).map_or(0, |range| range.start)))
         .and_then(|word| word.rsplit('/').next())
         .filter(|name| !name.is_empty() && name.chars().all(is_name_char));
     name.unwrap_or("job").chars().take(30).collect()

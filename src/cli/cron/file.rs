@@ -1,26 +1,25 @@
-//! Loading the crontab while jobs may be running, and noticing an edit that nobody has loaded.
+//! Loading the crontab while jobs may be running.
 
-use std::fs::{File, Metadata};
-use std::os::unix::fs::MetadataExt;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 use std::{env, mem};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, bounded};
+use crossbeam_channel::{Receiver, Sender, bounded, never};
 
-use super::crontab::{Crontab, read_file};
+use super::crontab::{CronJob, Crontab};
 use super::lint::report_warnings;
+use super::refusals;
+use super::watch::{FileWatch, Version};
 use crate::base::named_thread;
 use crate::cli::args::CronOptions;
-use crate::cli::output::{CliError, announce, io_error, report};
+use crate::cli::output::{CliError, announce, io_error, report, usage};
 use crate::cli::process::Reaper;
 use crate::cli::release_link::{DirectoryWatch, WorkingDirectory, is_other_directory, is_working_directory};
 
 /// How long the check of the commands may hold up the jobs. It then goes on beside them.
 const LINT_WAIT: Duration = Duration::from_secs(1);
-const CHECK_EVERY: Duration = Duration::from_secs(3);
-const YEAR_2000: i64 = 946_684_800;
 
 pub(super) struct CrontabFile<'a> {
     options: &'a CronOptions,
@@ -29,6 +28,10 @@ pub(super) struct CrontabFile<'a> {
     link: Option<PathBuf>,
     /// Dropping it ends the thread that watches the file.
     watching: Option<Sender<()>>,
+    /// That thread sends the file once it has been saved.
+    saved: Receiver<Version>,
+    /// Why a job must name its directory, if it must.
+    missing_directory: Option<String>,
     /// A reload keeps this, unless it enters another directory.
     directory: WorkingDirectory,
     directory_watch: Option<DirectoryWatch>,
@@ -41,15 +44,29 @@ impl<'a> CrontabFile<'a> {
             reaper,
             link: link_to_working_directory(&options.file),
             watching: None,
+            saved: never(),
+            missing_directory: refusals::missing_directory(),
             directory: WorkingDirectory::find(),
             directory_watch: None,
         }
     }
 
+    /// Reads the file, and prints its warnings.
+    pub(super) fn load(&mut self) -> Result<Crontab, CliError> {
+        self.load_version(None)
+    }
+
+    /// The file, if it has been saved since the last load.
+    pub(super) fn take_saved(&self) -> Option<Version> {
+        self.saved.try_recv().ok()
+    }
+
     /// Like [`load`](Self::load), but first follows a switched link that leads to the crontab. After an error, the old directory stays.
-    pub(super) fn reload(&mut self) -> Result<Crontab, CliError> {
+    ///
+    /// A `saved` version is not read again, since another write may have begun.
+    pub(super) fn reload(&mut self, saved: Option<Version>) -> Result<Crontab, CliError> {
         let Some(link) = self.link.clone().filter(|link| is_other_directory(link)) else {
-            return self.load();
+            return self.load_version(saved);
         };
         // A crontab from elsewhere may be written for the old directory.
         let crontab = link.join(&self.options.file);
@@ -58,7 +75,7 @@ impl<'a> CrontabFile<'a> {
                 "{} leads to another directory, but jobs stay in the old one until a restart",
                 link.display()
             ));
-            return self.load();
+            return self.load_version(saved);
         }
 
         let old = File::open(".").map_err(|error| io_error("cannot open the working directory", &error))?;
@@ -66,7 +83,7 @@ impl<'a> CrontabFile<'a> {
             .map_err(|error| io_error(&format!("cannot enter {}", link.display()), &error))?;
 
         let old_paths = mem::replace(&mut self.directory, WorkingDirectory::find());
-        let loaded = self.load();
+        let loaded = self.load_version(saved);
         if loaded.is_ok() {
             announce(&format!(
                 "{} leads to another directory, in which jobs start from now on",
@@ -80,35 +97,60 @@ impl<'a> CrontabFile<'a> {
         loaded
     }
 
-    /// Reads the file, and prints its warnings.
-    pub(super) fn load(&mut self) -> Result<Crontab, CliError> {
-        let (path, reaper) = (self.options.file.clone(), Arc::clone(&self.reaper));
-        let (changed_at, bytes) = (changed_at(&path), read_file(&path)?);
-        let crontab = Crontab::load(&bytes, self.options);
+    fn load_version(&mut self, saved: Option<Version>) -> Result<Crontab, CliError> {
+        let path = &self.options.file;
+        // An operator's signal leaves no doubt that the file is complete.
+        let complete = saved.as_ref().map_or(Ok(()), |saved| saved.check_complete(path));
+        let version = saved.unwrap_or_else(|| Version::read(path));
+        let crontab = complete.map_err(usage).and_then(|()| self.parse(&version));
+
         let jobs = crontab.as_ref().map(|it| it.jobs.clone()).unwrap_or_default();
-        let ((linting, linted), (watching, replaced)) = (bounded::<()>(0), bounded(0));
-        self.watching = (!self.options.check).then_some(watching);
-        let watched = self.link.as_ref().map_or_else(|| path.clone(), |link| link.join(&path));
-        let notify = self.options.notify.clone();
-        let follow = move || {
-            report_warnings(&path, &jobs, notify.as_deref(), &reaper);
-            drop((linting, jobs));
-            report_edit(&watched, &bytes, &replaced);
-        };
-        if let Err(error) = named_thread("tr-file").spawn(follow) {
-            report(&format!("the commands were not checked: cannot start a thread: {error}"));
-        }
+        let changed_at = version.changed_at;
+        let linted = self.lint_and_watch(jobs, version);
         // Each question to a shell has a time limit of its own.
-        linted.recv_timeout(if self.options.check { Duration::MAX } else { LINT_WAIT }).ok();
+        let will_fail = linted.recv_timeout(if self.options.check { Duration::MAX } else { LINT_WAIT });
         let mut crontab = crontab?;
         crontab.changed_at = changed_at;
+        crontab.will_fail |= will_fail == Ok(true);
 
         self.directory_watch = None;
-        if !self.options.check && crontab.jobs.iter().any(|job| job.variable("HOME").is_none()) {
-            let remedy = "restart taskrunner, or set HOME in the crontab to the path that you deploy to";
+        if !self.options.check && crontab.jobs.iter().any(|job| job.directory().is_none()) {
+            let remedy = "restart taskrunner, or set TASKRUNNER_DIRECTORY in the crontab to the path that you deploy to";
             self.directory_watch = Some(self.directory.clone().watch(remedy));
         }
         Ok(crontab)
+    }
+
+    fn parse(&self, version: &Version) -> Result<Crontab, CliError> {
+        let crontab = Crontab::load(version.text.as_ref().map_err(usage)?, self.options)?;
+        refusals::check(&crontab, self.options, self.missing_directory.as_deref(), &self.reaper)?;
+        Ok(crontab)
+    }
+
+    /// Starts a thread that checks the commands, sends whether any will fail, and then waits for the next version.
+    fn lint_and_watch(&mut self, jobs: Vec<CronJob>, version: Version) -> Receiver<bool> {
+        let (linting, linted) = bounded(1);
+        let (watching, cancelled) = bounded(0);
+        let (saving, saved) = bounded(1);
+        self.watching = (!self.options.check).then_some(watching);
+        self.saved = saved;
+
+        let (path, notify, reaper) =
+            (self.options.file.clone(), self.options.notify.clone(), Arc::clone(&self.reaper));
+        let watch =
+            FileWatch::new(self.link.as_ref().map_or_else(|| path.clone(), |link| link.join(&path)), version);
+        let follow = move || {
+            // The main thread may have timed out, or have loaded the file again.
+            linting.send(report_warnings(&path, &jobs, notify.as_deref(), &reaper)).ok();
+            drop(jobs);
+            if let Some(version) = watch.next_version(&cancelled) {
+                saving.send(version).ok();
+            }
+        };
+        if let Err(error) = named_thread("tr-file").spawn(follow) {
+            report(&format!("the file is not checked or watched: cannot start a thread: {error}"));
+        }
+        linted
     }
 }
 
@@ -118,32 +160,4 @@ fn link_to_working_directory(crontab: &Path) -> Option<PathBuf> {
     let mut paths = from_shell.as_deref().into_iter().chain(crontab.ancestors());
     let has_link = |path: &Path| path.ancestors().any(Path::is_symlink);
     paths.find(|path| path.is_absolute() && has_link(path) && is_working_directory(path)).map(Path::to_owned)
-}
-
-/// When the file was modified, or a link on its path was switched.
-fn changed_at(path: &Path) -> Option<SystemTime> {
-    let links = path.ancestors().filter_map(|it| it.symlink_metadata().ok()).filter(|it| it.is_symlink());
-    let time = |it: Metadata| match it.mtime() < YEAR_2000 {
-        // A reproducible build gives every version the same early date.
-        true => (it.ctime(), it.ctime_nsec()),
-        false => (it.mtime(), it.mtime_nsec()),
-    };
-    let (seconds, nanos) = links.chain(path.metadata()).map(time).max()?;
-    SystemTime::UNIX_EPOCH.checked_add(Duration::new(seconds.try_into().ok()?, nanos.try_into().ok()?))
-}
-
-/// It takes two checks in a row, so that a deploy has time to reload.
-fn report_edit(path: &Path, loaded: &[u8], replaced: &Receiver<()>) {
-    let mut was_edited = false;
-    while replaced.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
-        // A pipe can be read only once.
-        let is_edited = path.is_file() && read_file(path).is_ok_and(|bytes| bytes != loaded);
-        if is_edited && was_edited {
-            return report(&format!(
-                "{} has changed, but the old jobs go on; send SIGHUP to reload it",
-                path.display()
-            ));
-        }
-        was_edited = is_edited;
-    }
 }

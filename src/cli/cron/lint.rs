@@ -1,28 +1,35 @@
 //! Warns about a command that will not do what it seems to. No warning quotes it, since it can hold passwords.
 
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
 use super::crontab::{CronJob, options_in};
 use super::shell::{ShellProbe, is_known_shell};
-use super::syntax::{ends_in_background, split_comment};
+use super::syntax::{split_comment, without_comment};
 use crate::cli::output::report;
 use crate::cli::process::{Reaper, is_program};
 
 /// Other words are checked only at the start of a line, since its first command may change the `PATH`.
 const BASH_WORDS: [&str; 7] = ["[[", "declare", "disown", "let", "pushd", "shopt", "source"];
-const USE_BASH: &str = "put SHELL=/bin/bash above the job";
+pub(super) const USE_BASH: &str = "put SHELL=/bin/bash above the job";
 
-pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], notify: Option<&str>, reaper: &Reaper) {
+/// Returns whether a warning says that runs or notifications will fail.
+pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], notify: Option<&str>, reaper: &Reaper) -> bool {
+    let will_fail = Cell::new(false);
+    let report_failure = |message: &str| {
+        will_fail.set(true);
+        report(message);
+    };
     let checked = ShellProbe::start(reaper).and_then(|mut probe| {
         if let Some(command) = notify {
-            check_notify(command, jobs, &mut probe)?;
+            check_notify(command, jobs, &mut probe, report_failure)?;
         }
         jobs.iter().try_for_each(|job| {
-            let warn = |warning: &str| report(&format!("{}:{}: {warning}", path.display(), job.line));
-            check_text(job, warn);
-            check_with_shell(job, &mut probe, warn)
+            let with_line = |warning: &str| format!("{}:{}: {warning}", path.display(), job.line);
+            check_text(job, |warning| report(&with_line(warning)));
+            check_with_shell(job, &mut probe, |warning| report_failure(&with_line(warning)))
         })
     });
     if let Err(error) = checked {
@@ -31,10 +38,16 @@ pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], notify: Option<&str
             path.display()
         ));
     }
+    will_fail.get()
 }
 
 /// The command runs under `/bin/sh` in this process' directory, with the `PATH` of the job that it reports on.
-fn check_notify(command: &str, jobs: &[CronJob], probe: &mut ShellProbe<'_>) -> io::Result<()> {
+fn check_notify(
+    command: &str,
+    jobs: &[CronJob],
+    probe: &mut ShellProbe<'_>,
+    warn: impl Fn(&str),
+) -> io::Result<()> {
     let (code, _) = split_comment(command);
     let first_word = code.split_whitespace().next().filter(|word| word.contains('/') && is_plain(word));
     let Some(word) = first_word.or_else(|| program_after_setup(&code)) else { return Ok(()) };
@@ -42,13 +55,13 @@ fn check_notify(command: &str, jobs: &[CronJob], probe: &mut ShellProbe<'_>) -> 
     let paths = BTreeSet::from_iter(jobs.iter().map(CronJob::path));
     let is_missing = paths.into_iter().any(|path| !is_program(word.as_ref(), path.map(AsRef::as_ref)));
     if is_missing && (word.contains('/') || !probe.has_builtin("/bin/sh", word)?) {
-        report("--notify: its program is not an executable file on this machine, so notifications will fail");
+        warn("--notify: its program is not an executable file on this machine, so notifications will fail");
     }
     Ok(())
 }
 
 fn check_text(job: &CronJob, warn: impl Fn(&str)) {
-    let (code, comment) = split_comment(&job.command);
+    let (_, comment) = split_comment(&job.command);
     // As in `date +backup-%F`, an escaped URL, or `echo 5% > file`.
     let word = job.command.rsplit([' ', '\t']).next().unwrap_or_default().trim_start_matches(['"', '\'']);
     let is_cut = word.starts_with('+')
@@ -57,29 +70,24 @@ fn check_text(job: &CronJob, warn: impl Fn(&str)) {
     if is_cut && !job.input.is_empty() && comment.is_empty() {
         warn("as in cron, % ends the command; write \\% for a percent sign");
     }
-    // Masking keeps the number of characters.
-    let without_comment = String::from_iter(job.command.chars().take(code.chars().count()));
-    if without_comment.contains(r"\\") {
+    if without_comment(&job.command).contains(r"\\") {
         warn(
             "the shell gets two backslashes here, as under cronie, but Debian's cron removes one; if the line comes from \
              Debian or Ubuntu, write one",
         );
     }
-    if job.input.strip_suffix('\n').is_some_and(|input| input.contains("\\\\\n")) {
-        warn(r"in the input, \\% is two backslashes and a line break here, but cron reads it as \%");
-    }
     if options_in(comment.as_bytes()).is_some() {
         warn("options after a command are ignored; put them on the line above it");
     }
-    if ends_in_background(&job.command) {
-        let effect = match job.detaches_last_command() {
-            true => "it is not retried, and is stopped when the job is due again",
-            false => "every run counts as a success",
-        };
-        warn(&format!("the last command runs in the background, so {effect}; remove the final &"));
+    if job.detaches_last_command() {
+        warn(
+            "the last command runs in the background, so it is not retried, and is stopped when the job is due again; \
+             remove the final &",
+        );
     }
 }
 
+/// Each of these warnings means that the job's runs will fail.
 fn check_with_shell(job: &CronJob, probe: &mut ShellProbe<'_>, warn: impl Fn(&str)) -> io::Result<()> {
     let (shell, (code, _)) = (job.shell(), split_comment(&job.command));
     let can_answer = is_known_shell(shell) && is_program(shell.as_ref(), None);
@@ -97,11 +105,6 @@ fn check_with_shell(job: &CronJob, probe: &mut ShellProbe<'_>, warn: impl Fn(&st
             false => "it ends at the first %, so write \\% for a percent sign",
         };
         warn(&format!("the shell finds a syntax error in the command, so its runs will fail; {advice}"));
-    }
-    if code.contains("&>") && !probe.redirects_both_outputs(shell)? {
-        warn(&format!(
-            "this shell reads &> as & and >, so a failure counts as a success; write >FILE 2>&1, or {USE_BASH}"
-        ));
     }
     if job.not_found.is_none()
         && let Some(word) = program_after_setup(&code)

@@ -35,12 +35,11 @@ pub(super) fn is_known_shell(path: &str) -> bool {
     path.rsplit('/').next().is_some_and(|name| KNOWN_SHELLS.contains(&name))
 }
 
-/// Whether this process has a `SHELL` with which a job's programs, such as `flock -c`, cannot run a command.
+/// Whether this process lacks a `SHELL` with which a job's programs, such as `flock -c`, can run a command.
 ///
-/// Any other may work: a relative one depends on the job's directory and `PATH`, one with a space may have arguments, and
-/// without one, programs choose their own.
+/// A relative one may work, since it depends on the job's directory and `PATH`. One with a space may have arguments.
 pub(super) fn inherits_unusable_shell() -> bool {
-    std::env::var_os("SHELL").is_some_and(|shell| {
+    std::env::var_os("SHELL").filter(|shell| !shell.is_empty()).is_none_or(|shell| {
         let path = Path::new(&shell);
         let name = path.file_name().unwrap_or_default();
         let is_plain_path = path.is_absolute() && !shell.as_encoded_bytes().contains(&b' ');

@@ -23,6 +23,28 @@ pub(super) fn split_comment(command: &str) -> (String, String) {
     (code, comment)
 }
 
+/// The command up to its comment.
+pub(super) fn without_comment(command: &str) -> &str {
+    // Masking keeps the number of characters.
+    let (code, _) = split_comment(command);
+    command.char_indices().nth(code.chars().count()).map_or(command, |(end, _)| &command[..end])
+}
+
+/// Whether the text after the separator before this byte is a new word for the shell. Otherwise that separator is escaped,
+/// quoted or in brackets, and may be part of a variable's value.
+pub(super) fn starts_a_word(command: &str, at: usize) -> bool {
+    let (before, masked) = (&command[..at], mask_quoted(&command[..at]));
+    let is_in_brackets = before.matches(['(', '{']).count() > before.matches([')', '}']).count();
+    // A shell does not split words at other white space.
+    !is_in_brackets && masked.chars().last().is_none_or(|last| " \t&;|".contains(last))
+}
+
+/// Whether the command ends with a backslash that would escape a further character.
+pub(super) fn ends_in_escape(command: &str) -> bool {
+    let backslashes = without_comment(command).chars().rev().take_while(|it| *it == '\\').count();
+    backslashes % 2 == 1
+}
+
 /// Whether the command has a final `&` that [`in_foreground`] keeps.
 pub(super) fn ends_in_background(command: &str) -> bool {
     let (code, _) = split_comment(in_foreground(command));

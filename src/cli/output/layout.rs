@@ -2,6 +2,8 @@
 
 use std::io;
 
+use unicode_width::UnicodeWidthStr;
+
 use super::secrets::redact;
 use crate::base::escape_controls;
 
@@ -32,8 +34,8 @@ impl Layout {
         // A secret would not be recognized once it is spread over two lines.
         let text = redact(text);
 
-        let lines = wrap(&text, width.saturating_sub(length(label)).max(NARROWEST_TEXT));
-        let indent = " ".repeat(length(label));
+        let lines = wrap(&text, width.saturating_sub(label.width()).max(NARROWEST_TEXT));
+        let indent = " ".repeat(label.width());
         let starts = [label].into_iter().chain(std::iter::repeat(indent.as_str()));
         starts.zip(lines).map(|(start, line)| format!("{start}{line}").trim_end().to_owned()).collect()
     }
@@ -55,7 +57,7 @@ impl Layout {
         let rows = rows.map(|row| row.map(|cell| escape_controls(&cell)));
         let rows = Vec::from_iter([header.map(str::to_owned)].into_iter().chain(rows));
         let widths: [usize; N] = std::array::from_fn(|column| {
-            rows.iter().map(|row| length(&row[column]).min(WIDEST_COLUMN)).max().unwrap_or(0)
+            rows.iter().map(|row| row[column].width().min(WIDEST_COLUMN)).max().unwrap_or(0)
         });
 
         let fits = |last: usize, gap: usize| {
@@ -69,8 +71,10 @@ impl Layout {
 
         let mut lines = Vec::new();
         for (position, row) in rows.iter().enumerate() {
-            let cells =
-                row[..last].iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}{:gap$}", ""));
+            let cells = row[..last]
+                .iter()
+                .zip(widths)
+                .map(|(cell, width)| cell.clone() + &" ".repeat(width.saturating_sub(cell.width()) + gap));
             lines.extend(self.paragraph(&String::from_iter(cells), &row[last]));
 
             let below =
@@ -83,10 +87,6 @@ impl Layout {
     }
 }
 
-fn length(text: &str) -> usize {
-    text.chars().count()
-}
-
 /// Returns at least one line. Lines may end with spaces.
 fn wrap(mut text: &str, width: usize) -> Vec<String> {
     let mut lines = Vec::new();
@@ -96,7 +96,7 @@ fn wrap(mut text: &str, width: usize) -> Vec<String> {
         let rest = if is_command { skip_command(text) } else { text.trim_start_matches(|it| it != ' ') };
         let (piece, rest) = text.split_at(text.len() - rest.trim_start_matches(' ').len());
 
-        if !line.is_empty() && length(&line) + length(piece.trim_end()) > width {
+        if !line.is_empty() && line.width() + piece.trim_end().width() > width {
             lines.push(std::mem::take(&mut line));
         }
         line += piece;
@@ -166,6 +166,12 @@ mod tests {
             let lines = NARROW.paragraph("", &format!("Run {command} to go on."));
             assert_eq!(lines, ["Run", &command, "to go on."]);
         }
+    }
+
+    #[test]
+    fn a_column_is_as_wide_as_a_terminal_shows_it() {
+        let rows = [["請求書", "1"], ["mail", "2"]].map(|row| row.map(str::to_owned));
+        assert_eq!(PIPE.table(["A", "B"], rows.into_iter()), ["A       B", "請求書  1", "mail    2"]);
     }
 
     #[test]

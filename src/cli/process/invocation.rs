@@ -5,8 +5,6 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -87,14 +85,9 @@ pub(crate) fn short_digest(bytes: &[u8]) -> String {
 
 /// Whether a program can be started, as a shell would look for it.
 pub(crate) fn is_program(name: &OsStr, path: Option<&OsStr>) -> bool {
-    let is_executable =
-        |file: &Path| file.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0);
     let path =
         path.map(OsStr::to_owned).or_else(|| env::var_os("PATH")).unwrap_or_else(|| "/bin:/usr/bin".into());
-    match name.as_bytes().contains(&b'/') {
-        true => is_executable(name.as_ref()),
-        false => env::split_paths(&path).any(|directory| is_executable(&directory.join(name))),
-    }
+    which::which_in(name, Some(path), ".").is_ok()
 }
 
 /// This process' standard input, as each run of a command should find it.

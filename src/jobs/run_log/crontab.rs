@@ -32,6 +32,7 @@ impl RunLog {
     pub fn write_crontab(&self, record: &CrontabRecord) -> Result<(), Error> {
         let mut updates = vec![EDITION.set(record.edition.clone()), MACHINES.set(record.machines.clone())];
         updates.push(FAILURES.set(record.failures.clone()));
+        updates.push(REFUSALS.set(record.refusals.clone()));
         updates.extend(record.catalog.clone().map(|catalog| CATALOG.set(catalog)));
         updates.extend(record.loads.clone().map(|loads| LOADS.set(loads)));
         let written = self.write(&keys::crontab(self.group.lease()), 0, Some(&record.revision), updates);

@@ -8,7 +8,7 @@ use crate::election::{ShardsInspection, instance_name};
 use crate::jobs::crontab::{CrontabRecord, JobMismatch};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::RunOutcome;
-use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState};
+use crate::records::crontab::{CatalogEntry, CrontabMachine, MachineState, Refusal};
 use crate::runner::diagnosis::outcomes::Check;
 use crate::runner::{Problem, ProblemKind};
 
@@ -31,6 +31,10 @@ pub(super) fn problems(
     for machine in live.clone() {
         if machine.state == MachineState::Failing {
             problems.push(failing_machine(group, crontab, &machine.id));
+        }
+        let refusal = crontab.refusals.iter().find(|it| it.machine == machine.id);
+        if let Some(refusal) = refusal.filter(|_| machine.state != MachineState::Stopping) {
+            problems.push(refused_file(group, refusal));
         }
         // Any other machine is only finishing a run, or has jobs of its own.
         if machine.state != MachineState::Stopping && crontab.is_stale(&machine.file) {
@@ -162,6 +166,16 @@ fn failing_machine(group: &GroupSnapshot, crontab: &CrontabRecord, id: &str) -> 
     let Some(failure) = crontab.failures.iter().find(|it| it.machine == id) else { return problem };
     problem.cause += &format!(" The first was {}/{}.", group.name(), failure.job);
     problem.since(failure.since).error(&failure.error)
+}
+
+fn refused_file(group: &GroupSnapshot, refusal: &Refusal) -> Problem {
+    let name = instance_name(&refusal.machine);
+    let summary = format!("The edited crontab of group {} was not loaded on {name}", group.name());
+    Problem::warning(ProblemKind::Disagreement, summary)
+        .since(refusal.since)
+        .cause("The jobs of the previous file go on.")
+        .error(&refusal.error)
+        .advice(format!("Correct the file on {name}, and save it."))
 }
 
 fn different_files(group: &GroupSnapshot) -> Option<Problem> {

@@ -220,6 +220,8 @@ fn spellings_of_other_schedulers_are_stored_in_a_form_that_every_release_reads()
     for (expression, stored) in [
         ("@every 5m", "every 5m"),
         ("@every 1h30m", "every 90m"),
+        ("@every 1h 30m", "every 90m"),
+        ("@every 1.5h", "every 90m"),
         ("@midnight", "@daily UTC"),
         ("CRON_TZ=UTC 0 3 * * *", "0 3 * * * UTC"),
         ("TZ=UTC @every 1s500ms", "every 1500ms"),
@@ -234,7 +236,7 @@ fn spellings_of_other_schedulers_are_stored_in_a_form_that_every_release_reads()
     }
     for (expression, advice) in [
         ("CRON_TZ=Asia/Tokyo 0 3 * * *", r#"write "0 3 * * *" and set the time zone to "Asia/Tokyo""#),
-        ("@every 1.5h", "like \"1h30m\""),
+        ("@every 1 30m", "a unit is missing"),
         ("@every 5M", "like \"1h30m\""),
         ("@reboot", "when your program starts"),
         ("0 3 * * 1/2", "X-Y/2"),

@@ -21,7 +21,9 @@ impl Cli {
         if args.starts_with("cron ") {
             command = harness::command_line::with_default_signals();
         }
-        command.args(args.split_whitespace()).current_dir(dir).env_remove("RUST_LOG").stdin(Stdio::null());
+        let args = Vec::from_iter(args.split_whitespace());
+        command.args(&args).args(harness::command_line::zone_option(&args));
+        command.current_dir(dir).env_remove("RUST_LOG").stdin(Stdio::null());
         // On a busy machine, a debug build can spend its whole call limit reading the system's certificates.
         command.env_remove("SSL_CERT_DIR").env("SSL_CERT_FILE", "/dev/null");
         Self(command)

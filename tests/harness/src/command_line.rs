@@ -8,6 +8,9 @@ use super::prefix::lease_prefix;
 use super::server::free_port;
 use super::{Process, run};
 
+/// Makes any working directory the home directory, in which a crontab's jobs may start.
+pub const AT_HOME: (&str, &str) = ("HOME", ".");
+
 /// The program that cargo has built for the running test.
 pub(crate) fn program() -> PathBuf {
     env::var_os("CARGO_BIN_EXE_taskrunner").expect("cargo runs the test").into()
@@ -18,8 +21,15 @@ pub fn taskrunner(args: &[&str]) -> Command {
     let (options, users_command) =
         args.split_at(args.iter().position(|arg| *arg == "--").unwrap_or(args.len()));
     command.args(options).args(prefix_option()).args(users_command);
-    command.env_remove("REDIS_URL").env_remove("RUST_LOG").stdin(Stdio::null());
+    command.args(zone_option(args));
+    command.env_remove("REDIS_URL").env_remove("RUST_LOG").envs([AT_HOME]).stdin(Stdio::null());
     command
+}
+
+/// The option that `cron` needs on a machine that is not in UTC, unless these arguments have it.
+pub fn zone_option(args: &[&str]) -> Option<&'static str> {
+    (args.first() == Some(&"cron") && !args.iter().any(|arg| arg.starts_with("--zone")))
+        .then_some("--zone=UTC")
 }
 
 /// The option for the [`lease_prefix`] of this test run.
@@ -34,7 +44,7 @@ pub fn with_default_signals() -> Command {
     if cfg!(target_os = "linux") {
         command.arg("--default-signal");
     }
-    command.arg(program());
+    command.arg(program()).envs([AT_HOME]);
     command
 }
 

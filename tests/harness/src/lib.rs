@@ -5,6 +5,7 @@
 #![allow(clippy::new_without_default, reason = "no test needs a default")]
 
 pub mod calendar;
+pub mod editors;
 pub mod electors;
 pub mod gate;
 pub mod history;

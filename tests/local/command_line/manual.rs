@@ -41,7 +41,7 @@ fn every_documented_command_line_uses_existing_options() {
 #[test]
 fn the_guide_has_the_defaults_and_exit_statuses_of_the_help() {
     let help = output(&mut taskrunner(&["run", "--help"]));
-    for option in ["--ttl", "--on-renew-error", "--grace", "--linger", "--zone", "--missed"] {
+    for option in ["--ttl", "--on-renew-error", "--grace", "--linger", "--missed"] {
         let (_, rest) = help.split_once(&format!("{option} <")).expect(option);
         let (default, _) =
             rest.split_once("[default: ").and_then(|(_, rest)| rest.split_once(']')).expect(option);

@@ -10,11 +10,13 @@ mod files;
 mod isolation;
 mod jobs;
 mod late_results;
+mod like_cron;
 mod logs;
 mod operating;
 mod outages;
 mod probes;
 mod round_trips;
+mod saving;
 pub(crate) mod stale;
 #[cfg(target_os = "linux")]
 mod waiting_shell;
@@ -23,7 +25,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use std::{fs, thread};
 
-use harness::command_line::with_default_signals;
+use harness::command_line::{AT_HOME, with_default_signals, zone_option};
 use harness::electors::term_of;
 use harness::{CAP, Process, Server, eventually, wait_until};
 use rustix::process::Signal;
@@ -51,13 +53,23 @@ impl CronFixture {
         fs::write(self.dir.path().join(file), text).expect("a writable directory");
     }
 
+    /// Moves the link `crontab` to a new file, which running machines load only after SIGHUP.
+    fn deploy(&self, text: &str) {
+        let (_, file) =
+            tempfile::NamedTempFile::new_in(&self.dir).and_then(|it| Ok(it.keep()?)).expect("a file");
+        fs::write(&file, text).expect("a writable file");
+        let link = self.dir.path().join("next");
+        std::os::unix::fs::symlink(file, &link).expect("a writable directory");
+        fs::rename(link, self.dir.path().join("crontab")).expect("a writable directory");
+    }
+
     pub(crate) fn read(&self, file: &str) -> String {
         fs::read_to_string(self.dir.path().join(file)).unwrap_or_default()
     }
 
     fn command(&self, args: &[&str]) -> Command {
         let mut command = with_default_signals();
-        command.args(args);
+        command.args(args).args(zone_option(args));
         command.env("REDIS_URL", self.server.url()).env_remove("RUST_LOG");
         command.current_dir(&self.dir).stdin(Stdio::null());
         command
@@ -69,10 +81,9 @@ impl CronFixture {
     }
 
     fn cron_command(&self, name: &str, flags: &[&str]) -> Command {
-        let mut command =
-            self.command(&["cron", "--group", "shop", "--wait", "100ms", "--name", name, "crontab"]);
-        command.args(flags);
-        command
+        self.command(
+            &[&["cron", "--group", "shop", "--wait", "100ms", "--name", name, "crontab"], flags].concat(),
+        )
     }
 
     /// Runs `taskrunner` to its end, checks its exit status, and returns what it has printed.

@@ -16,17 +16,13 @@ fn server_with_a_letter_of_20_days() -> Server {
 }
 
 #[test]
-fn an_ambiguous_age_is_refused_only_where_misreading_it_deletes_more() {
+fn an_ambiguous_age_is_refused() {
     let server = server_with_a_letter_of_20_days();
-    for (age, parts) in
-        [("30M", ["30m ", "30months"]), ("1h30M", ["1h30m ", "1h30months"]), ("2 1d", ["21d", "unit"])]
-    {
+    for (age, cause) in [("30M", "m for minutes"), ("1h30M", "or months"), ("2 1d", "a unit is missing")] {
         let said = queue_fails(&server.url(), &["dead", "delete", "--group=shop", "--newer-than", age], 2);
-        assert!(parts.iter().all(|part| said.contains(part)), "{said}");
+        assert!(said.contains(cause), "{said}");
     }
     for (action, option, left) in [
-        ("list", "--newer-than=30M", 1),
-        ("delete", "--older-than=30M", 1),
         ("delete", "--older-than=1000y", 1),
         ("delete", "--newer-than=1h 30m", 1),
         ("delete", "--newer-than=30months", 0),

@@ -79,7 +79,7 @@ fn the_script_in_a_crontab_gets_a_new_token_on_a_lone_machine() {
     // The job is due too often for its machine to stay out for one `--wait`.
     fs::write(dir.path().join("crontab"), "@every 5s sh invoice.sh\n").expect("a temporary file");
     let mut cron = command(TASKRUNNER, &redis, &database.address);
-    cron.args(["cron", "--group", GROUP, "crontab"]).current_dir(&dir);
+    cron.args(["cron", "--group", GROUP, "crontab"]).current_dir(&dir).env("HOME", dir.path());
     let mut machine = Process::capture(&mut cron);
     wait_until(|| connection.number(COUNT).expect("a count") > 0);
 

@@ -4,7 +4,6 @@ use clap::Subcommand;
 
 use super::dispatch::time;
 use super::{ListOptions, QUEUE_NOTES, QueueOptions};
-use crate::cli::args::values::joins_numbers;
 use crate::cli::args::{duration, usage};
 use crate::cli::output::CliError;
 use crate::runner::DeadLetterFilter;
@@ -25,7 +24,6 @@ pub(crate) enum DeadCommand {
 
     /// Delete dead letters
     #[command(after_long_help = DEAD_NOTES)]
-    #[command(mut_arg("newer_than", |option| option.value_parser(unambiguous_cutoff)))]
     Delete(DeadChangeOptions),
 }
 
@@ -128,24 +126,6 @@ fn cutoff(text: &str) -> Result<Cutoff, String> {
         Some((first, _)) if is_year(first) => Ok(Cutoff::Time(time(text)?)),
         _ => duration(text).map(Cutoff::Age),
     }
-}
-
-/// Refuses the spellings that parse as a much longer time than people mean, where that would delete more.
-fn unambiguous_cutoff(written: &str) -> Result<Cutoff, String> {
-    let parsed = cutoff(written)?;
-    if matches!(parsed, Cutoff::Time(_)) {
-        return Ok(parsed);
-    }
-
-    let text = String::from_iter(written.split_whitespace());
-    if text.contains('M') {
-        let (minutes, months) = (text.replace('M', "m"), text.replace('M', "months"));
-        return Err(format!("M is ambiguous; write {minutes} for minutes or {months} for months"));
-    }
-    if joins_numbers(written) {
-        return Err(format!("this would be read as {text}; give each number a unit"));
-    }
-    Ok(parsed)
 }
 
 /// Ids are Unix ms and a number, such as 1797530744294-0.

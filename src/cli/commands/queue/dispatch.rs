@@ -10,6 +10,7 @@ use crate::base::text::counted;
 use crate::base::unix_us;
 use crate::cli::args::queue::DispatchOptions;
 use crate::cli::output::{CliError, Format, JsonObject, io_error, usage};
+use crate::cli::text::decoded;
 use crate::runner::{AnyTask, Dispatch, Dispatched, Error, ErrorKind};
 
 pub(super) fn run(options: &DispatchOptions, console: &Console) -> Result<(), CliError> {
@@ -133,7 +134,7 @@ fn send_lines(
     tally: &mut Tally,
     console: &Console,
 ) -> Result<(), CliError> {
-    let mut input = JsonLines::new(io::stdin().lock());
+    let mut input = JsonLines::new(decoded(io::stdin().lock()));
     loop {
         let batch = input.next_batch().map_err(|error| io_error("cannot read standard input", &error))?;
         if batch.is_empty() {

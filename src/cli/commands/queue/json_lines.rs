@@ -46,6 +46,7 @@ impl<R: Read> JsonLines<R> {
                 break;
             }
             self.lines_read += 1;
+            // Files that `cat` has joined each keep their byte order mark.
             let text = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&line).trim_ascii_end();
             if line.len() == MAX_LINE_BYTES && !line.ends_with(b"\n") {
                 self.skip_rest_of_line()?;
@@ -56,7 +57,7 @@ impl<R: Read> JsonLines<R> {
                     self.document_at = Some(self.lines_read);
                     break;
                 }
-                batch.push((self.lines_read, parse_line(text)));
+                batch.push((self.lines_read, parse(text)));
             }
         }
         match self.document_at.filter(|_| batch.is_empty()) {
@@ -89,19 +90,6 @@ fn opens_document(text: &[u8], is_first: bool) -> bool {
         || (is_first || matches!(text.last(), Some(b',' | b':'))) && is_incomplete()
 }
 
-/// Like [`parse`], but recognizes several payloads that only carriage returns separate.
-fn parse_line(text: &[u8]) -> Parsed {
-    parse(text).map_err(|error| {
-        let first = text.trim_ascii_start().split(|byte| *byte == b'\r').next().unwrap_or_default();
-        match parse(first) {
-            Ok(_) => {
-                format!(r"{error}; a lone CR does not end a line, so convert the input with tr '\r' '\n'")
-            }
-            Err(_) => error,
-        }
-    })
-}
-
 /// Validates JSON without converting it, so numbers keep every digit. The error does not quote the text.
 fn parse(text: &[u8]) -> Parsed {
     let text = str::from_utf8(text).map_err(|_| "invalid UTF-8")?;
@@ -119,15 +107,6 @@ pub(super) fn parse_argument(text: &str) -> Result<Box<RawValue>, CliError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_error_names_a_lone_carriage_return_only_if_that_is_the_cause() {
-        let mut lines = JsonLines::new(&b"{}\r{}\r\n[1,\r2]\r\n1 2\r\n"[..]);
-        let batch = lines.next_batch().expect("text");
-        let names_it =
-            batch.iter().map(|(_, parsed)| parsed.as_ref().err().map(|error| error.contains("lone CR")));
-        assert_eq!(Vec::from_iter(names_it), [Some(true), None, Some(false)]);
-    }
 
     #[test]
     fn no_inner_line_of_a_pretty_printed_document_becomes_a_payload() {

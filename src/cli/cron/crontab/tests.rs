@@ -5,11 +5,14 @@ use proptest::prelude::*;
 use super::*;
 
 fn parse(text: impl AsRef<[u8]>) -> Result<Crontab, (usize, String)> {
+    let mut bytes = Vec::new();
+    decoded(text.as_ref()).read_to_end(&mut bytes).expect("it is in memory");
     Crontab::parse(
-        text.as_ref(),
+        &bytes,
         &Setting {
             zone: "UTC",
             notifies: false,
+            login: "shop",
             users: "www-data:x:33:33::/:/bin/false\nmail:x:8:8::/:/bin/false\n",
         },
     )
@@ -74,6 +77,7 @@ fn a_job_is_named_after_its_program_and_never_after_a_variable() {
     for (command, expected) in [
         ("cd /srv && ./bin/backup.sh --all", "backup.sh"),
         ("PASSWORD=hunter2 pg_dump shop", "pg_dump"),
+        ("export A='x y' B=$(date); cd \"/a b\" && backup", "backup"),
         ("PASSWORD='my hunter2 x' pg_dump", "job"),
         ("test -x /usr/bin/a || { b; }", "job"),
     ] {
@@ -94,8 +98,6 @@ fn an_error_has_its_line_and_says_what_to_do() {
         ("61 * * * * true", "not a cron expression (invalid minute: "),
         ("0 3 L 13 * true", "invalid month: "),
         ("0 3 * * 8 true", "invalid day of the week: "),
-        ("0 0 30 2 * true", "never due"),
-        ("0 0 31 2 * true", "comment it out"),
         ("~ 3 * * * true", "a fixed value"),
         ("0 1~5 * * * true", "a fixed value"),
         ("0 3 * * ~/hunter2 x", "five time fields"),
@@ -169,7 +171,6 @@ fn a_doubtful_line_gets_the_warning_that_fits() {
         ("\n0 */36 * * * true", "use @every"),
         ("0 0 */31 */12 * true\n0 0 1 */13 * true", "use @every"),
         ("0 0 1 * */7 true\n0 0 * * */14 true", "use @every"),
-        ("# taskrunner: name=5M\n# taskrunner: timeout=5M\n@daily true", "write m for minutes"),
         ("A=$B\nPATH=$PATH:/opt/bin", "write out every directory"),
         ("\nHOME=/nowhere", "the jobs below will fail"),
         ("HOME=/bin\nRANDOM_DELAY=5\n@daily ./sh", "different minutes"),
@@ -185,7 +186,7 @@ fn the_files_of_this_machine_parse_or_get_advice() {
     let paths = fs::read_dir("/etc/cron.d").into_iter().flatten().flatten().map(|entry| entry.path());
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
     for bytes in paths.chain(["/etc/crontab".into()]).filter_map(|path| fs::read(path).ok()) {
-        match Crontab::parse(&bytes, &Setting { zone: "UTC", notifies: true, users: &users }) {
+        match Crontab::parse(&bytes, &Setting { zone: "UTC", notifies: true, users: &users, login: "root" }) {
             Ok(crontab) => assert!(crontab.jobs.is_empty(), "a user was taken for a command"),
             Err((_, error)) => {
                 assert!(error.contains("remove that column") || error.contains("as a service"), "{error}");

@@ -2,8 +2,10 @@
 
 use std::time::SystemTime;
 
-use crate::schedule::Schedule;
+use crate::schedule::{Schedule, parse_duration};
 
+/// Enough for days, hours, minutes and seconds, each with a space before its unit.
+const MAX_INTERVAL_WORDS: usize = 8;
 const WEEKDAYS: &str = "sunday monday tuesday wednesday thursday friday saturday";
 const MONTHS: &str = "january february march april may june july august september october november december";
 
@@ -15,7 +17,7 @@ pub(super) fn split_schedule<'a>(line: &'a str, zone: &str) -> Result<(Schedule,
                 "@reboot is not a time; start the command as a service, or with `taskrunner run`".to_owned()
             );
         }
-        "@every" => 2,
+        "@every" => 1 + interval_words(line),
         first if first.starts_with('@') => 1,
         _ => 5,
     };
@@ -36,12 +38,17 @@ pub(super) fn split_schedule<'a>(line: &'a str, zone: &str) -> Result<(Schedule,
     }
     let schedule = Schedule::cron(&fields.join(" "), zone);
     match schedule.validate(SystemTime::now()) {
+        Err(error) if schedule.timing().is_empty() => Err(mistake(&fields).map_or(error, str::to_owned)),
+        // A date that never comes, such as 31 February, is the usual way to turn a job off.
+        Err(_) => Ok((schedule.never_due(), rest)),
         Ok(_) => Ok((schedule, rest)),
-        Err(error) if !schedule.timing().is_empty() => {
-            Err(format!("{error}; to disable a job, comment it out"))
-        }
-        Err(error) => Err(mistake(&fields).map_or_else(|| error.to_string(), str::to_owned)),
     }
+}
+
+/// How many of the words after `@every` belong to the interval, which may be `1h 30m`.
+fn interval_words(line: &str) -> usize {
+    let words = Vec::from_iter(line.split_whitespace().skip(1).take(MAX_INTERVAL_WORDS));
+    (2..=words.len()).rfind(|count| parse_duration(&words[..*count].join(" ")).is_ok()).unwrap_or(1)
 }
 
 /// A warning if Debian's cron accepts a job's line too, but runs it on other days.

@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use super::DIRECTORY;
+
 /// Every assignment in a file, by name and then by line.
 #[derive(Default)]
 pub(super) struct Variables(BTreeMap<String, Vec<Assignment>>);
@@ -20,6 +22,12 @@ impl Variables {
     /// The value that a variable has on this line.
     pub(super) fn get(&self, name: &str, line: usize) -> Option<&str> {
         last_before(self.0.get(name)?, line)
+    }
+
+    /// The variable that names the directory of a job on this line, and its value.
+    pub(super) fn directory(&self, line: usize) -> Option<(&'static str, &str)> {
+        let value = |name| self.get(name, line).filter(|value| !value.is_empty());
+        [DIRECTORY, "HOME"].into_iter().find_map(|name| Some((name, value(name)?)))
     }
 
     /// The variables that are set on this line, sorted by name.

@@ -4,10 +4,12 @@ use std::time::SystemTime;
 
 use super::JobTable;
 use super::slot::{Slot, SlotState};
+use crate::base::escape_controls;
 use crate::cli::cron::crontab::{CronJob, Crontab};
 use crate::cli::cron::open_files::make_room;
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::output::report;
+use crate::cli::output::secrets::redact;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::crontab::edition::LoadCause;
 
@@ -16,6 +18,12 @@ impl JobTable<'_> {
     pub(crate) fn load(&mut self, crontab: Crontab, load: LoadCause) {
         self.catalog_sync.load(&crontab, load, self.options.commands_differ);
         self.pending = Some(crontab);
+        self.poll();
+    }
+
+    /// Tells the group why this machine has not loaded its edited file.
+    pub(crate) fn record_refusal(&mut self, error: &str) {
+        self.catalog_sync.refusal = Some(escape_controls(&redact(error.to_owned())));
         self.poll();
     }
 

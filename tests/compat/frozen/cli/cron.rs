@@ -30,7 +30,8 @@ fn a_check_lists_the_jobs_without_a_server() {
         */15 * * * * /usr/local/bin/sync-stock
     ";
     fs::write(redis.file("crontab"), crontab).expect("a writable directory");
-    let listing = check().exits(0).stdout();
+    // The last job's program is missing.
+    let listing = check().exits(3).stdout();
     // Alerts and records refer to an unnamed job by its generated name.
     assert!(["back_up.1", "report", "sync-stock-bb19b1"].iter().all(|name| listing.contains(name)));
 }

@@ -11,7 +11,7 @@ use crate::harness::{NUMBER, Redis, STRING, distant_interval, wait_until};
 #[test]
 fn cron_sets_the_next_due_time_in_its_zone() {
     // Etc/GMT-5 is five hours ahead of UTC.
-    for (options, hour) in [("", 3), ("--zone Etc/GMT-5", 22)] {
+    for (options, hour) in [("--zone UTC", 3), ("--zone Etc/GMT-5", 22)] {
         let redis = Redis::start();
         let _run = redis.cli(format!("{RUN} {options}")).option("--cron", "0 3 * * *").script("true").spawn();
         let status = redis.shows(STATUS, json!({"next_due_us": NUMBER}));

@@ -20,7 +20,7 @@ fn wait_for_move(fleet: &CronFixture, group: &str) -> GroupStatus {
 fn reload(fleet: &CronFixture, machine: &Process, text: &str) {
     let reloads = || machine.stderr().matches("reloaded; ").count();
     let before = reloads();
-    fleet.write("crontab", text);
+    fleet.deploy(text);
     machine.signal(Signal::HUP);
     wait_until(|| reloads() > before);
 }
@@ -52,7 +52,7 @@ fn a_job_that_was_removed_between_two_restarts_records_its_open_times_as_skipped
     job.fleet.write("crontab", "# taskrunner: name=other\n0 3 29 2 * true\n");
     let _first = job.start("first", &[]);
     job.fleet.wait_for_leader("shop/other", "first");
-    job.fleet.write("crontab", &original);
+    job.fleet.deploy(&original);
     let _second = job.start("second", &[]);
     job.wait_until_idle();
     assert_eq!(job.fleet.read("out"), "");
@@ -98,7 +98,7 @@ fn a_job_that_gets_a_name_and_loses_it_again_keeps_its_run_history_and_pause() {
 fn a_renamed_job_runs_under_one_name_while_a_machine_has_the_old_file() {
     let job = JobFixture::every("200ms", Mode::Cron, "missed=all", LOG_DUE);
     let mut stale = job.lead(&[]);
-    job.fleet.write("crontab", &job.fleet.read("crontab").replace("backup", "dump"));
+    job.fleet.deploy(&job.fleet.read("crontab").replace("backup", "dump"));
     let second = job.start("second", &[]);
     second.prints("dump: waiting until no machine has this job under the name backup");
     job.fleet.wait_for_lines("out", job.logged().len() + 2);
@@ -189,7 +189,7 @@ fn a_job_that_two_machines_know_by_different_names_has_each_problem_once() {
     let job = JobFixture::new(Mode::Cron, "", "true");
     let _stale = job.lead(&[]);
     job.control("pause");
-    job.fleet.write("crontab", &job.fleet.read("crontab").replace("backup", "dump"));
+    job.fleet.deploy(&job.fleet.read("crontab").replace("backup", "dump"));
     let second = job.start("second", &[]);
     second.prints("dump: waiting until no machine has this job");
     let problems = job.fleet.exits(&["problems", "--group", "shop"], 3);

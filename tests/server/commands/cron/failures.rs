@@ -284,7 +284,7 @@ fn a_prompt_retry_runs_on_another_machine_too() {
     let _first = job.lead(&[]);
     job.fleet.wait_for_lines("out", 1);
     // A job of its own shows when the second machine has joined.
-    job.fleet.write("crontab", &(job.fleet.read("crontab") + "# taskrunner: name=other\n0 3 29 2 * true\n"));
+    job.fleet.deploy(&(job.fleet.read("crontab") + "# taskrunner: name=other\n0 3 29 2 * true\n"));
     let _second = job.start("second", &[]);
     job.fleet.wait_for_leader("shop/other", "second");
     job.fleet.write("go", "");

@@ -113,7 +113,7 @@ fn a_reload_of_a_crontab_from_elsewhere_keeps_the_directory_and_says_so() {
 }
 
 #[test]
-fn check_lists_the_next_times_without_redis_however_the_file_was_saved() {
+fn check_lists_the_next_times_without_redis() {
     let fleet = CronFixture::new();
     let check = |text: &str| {
         fleet.write("crontab", text);
@@ -122,15 +122,15 @@ fn check_lists_the_next_times_without_redis_however_the_file_was_saved() {
     let clean =
         "0 3 29 2 * echo hunter2\nCRON_TZ=Asia/Tokyo\n# taskrunner: name=report\n30 4 29 feb * true\n";
     let listing = check(clean);
-    let rows = Vec::from_iter(listing.lines());
+    let rows = Vec::from_iter(listing.lines().filter(|line| !line.starts_with("taskrunner: ")));
     assert_eq!(rows.len(), 3, "{listing}");
     assert_has(rows[1], &["1  ", "echo-", "0 3 29 2 * UTC"]);
     assert_has(rows[2], &["4  ", "report", "Asia/Tokyo"]);
     assert_eq!(["-02-29 03:00:00", "-02-29 04:30:00"].map(|it| listing.matches(it).count()), [3, 3]);
     assert!(!listing.contains("hunter2"));
-    let saved = format!("\u{feff}{}", clean.trim_end().replace('\n', "\r\n").replace("* ", "*\t"));
-    assert_eq!(check(&saved), listing);
     assert_has(&check("0 3 */2 * fri true"), &["+fri UTC (both days must match)"]);
+    assert_has(&check("0 0 31 2 * true"), &["0 0 31 2 * UTC  never"]);
+    assert_has(&check("@every 1h 30m true"), &["true-", "every 90m"]);
 }
 
 #[test]
@@ -151,8 +151,8 @@ fn what_only_the_system_cron_can_do_gets_advice_with_its_line() {
     }
     fleet.write("crontab", &format!("{header}MAILTO=root\n@daily true\n@daily ./misspelt\n"));
     let warnings = ["crontab:5: MAILTO sends no mail", "--notify", "crontab:7: the command's first word"];
-    assert_has(&fleet.exits(&["cron", "--check", "crontab"], 0), &warnings);
-    assert!(!fleet.exits(&["cron", "--check", "--notify", "true", "crontab"], 0).contains("MAILTO"));
+    assert_has(&fleet.exits(&["cron", "--check", "crontab"], 3), &warnings);
+    assert!(!fleet.exits(&["cron", "--check", "--notify", "true", "crontab"], 3).contains("MAILTO"));
 }
 
 #[test]
@@ -190,8 +190,10 @@ fn a_reload_works_under_nohup() {
         "cron",
         "--group",
         "shop",
+        "--zone=UTC",
         "crontab",
     ]);
+    command.envs([AT_HOME]);
     let machine = Process::capture(command.env("REDIS_URL", fleet.server.url()).current_dir(&fleet.dir));
     machine.prints("scheduling 1 job");
     machine.signal(Signal::HUP);
@@ -223,12 +225,12 @@ fn a_line_that_will_not_do_what_it_seems_to_gets_a_warning_and_is_not_run() {
         ("false", "echo 'only known shells are asked", ""),
     ];
     if fs::exists("/bin/dash").expect("a readable directory") {
-        let lines = ["/bin/false &> /dev/null", "source ./env.sh; job", "cd / && if [[ -e a ]]; then :; fi"];
+        let lines = ["source ./env.sh; job", "cd / && if [[ -e a ]]; then :; fi"];
         cases.extend(lines.map(|line| ("dash", line, "SHELL=/bin/bash")));
     }
     let lines = cases.iter().map(|(shell, line, _)| format!("SHELL=/bin/{shell}\n0 3 29 2 * {line}\n"));
     fleet.write("crontab", &String::from_iter(lines));
-    let (printed, machine) = (fleet.exits(&["cron", "--check", "crontab"], 0), fleet.cron("first", &[]));
+    let (printed, machine) = (fleet.exits(&["cron", "--check", "crontab"], 3), fleet.cron("first", &[]));
     for (number, (_, line, warning)) in (1..).zip(cases) {
         let found =
             printed.lines().find(|it| it.contains(&format!("crontab:{}: ", 2 * number))).unwrap_or("");
@@ -247,12 +249,13 @@ fn check_warns_of_what_debians_cron_reads_differently() {
         (r"@daily find /tmp -name hunter2 -exec rm {} \;", ""),
         (r"@daily date +\%F # \\", ""),
         (r"@daily cat%a\\b%c\\", ""),
-        (r"@daily cat%a\\%b", "line break"),
         ("0 3 * * 5#2 true", "every week"),
         ("0 3 * * 6-0 true", "write 7"),
         ("0 3 * * mon,Sat-Sunday true", "write 7"),
         ("0 3 * * 6-7,0-0 true", ""),
-        ("LOGNAME=hunter2", "cron ignores"),
+        ("A='hunter2 '", "last spaces"),
+        ("CRON_TZ=Etc/GMT+12", ""),
+        ("@daily true", "Debian's cron ignores it"),
     ];
     fleet.write("crontab", &String::from_iter(cases.map(|(line, _)| format!("{line}\n"))));
     let printed = fleet.exits(&["cron", "--check", "crontab"], 0);
@@ -279,53 +282,11 @@ fn check_warns_of_a_notify_command_whose_program_is_missing() {
         ("if true; then :; fi", 0),
         ("$ALERT", 0),
     ] {
-        let printed = fleet.exits(&["cron", "--check", "--notify", notify, "crontab"], 0);
+        let printed = fleet
+            .exits(&["cron", "--check", "--notify", notify, "crontab"], if warnings > 0 { 3 } else { 0 });
         assert_eq!(printed.matches("--notify: ").count(), warnings, "{notify}: {printed}");
         assert!(!printed.contains("hunter2"), "{printed}");
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn an_edit_that_nobody_reloads_is_logged() {
-    let job = JobFixture::new(Mode::Cron, "", "true");
-    let machine = job.lead(&[]);
-    job.fleet.write("crontab", "@daily true\n");
-    machine.prints("send SIGHUP to reload it");
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_machine_whose_tz_is_not_utc_warns_unless_the_zone_is_chosen() {
-    let fleet = CronFixture::new();
-    let check = |tz: &str, crontab: &str, flags: &[&str]| {
-        fleet.write("crontab", crontab);
-        let mut process =
-            Process::capture(fleet.command(&["cron", "--check", "crontab"]).args(flags).env("TZ", tz));
-        assert_eq!(process.exit_code(), 0);
-        process.stderr()
-    };
-
-    // At any time of the year, London or the Azores have the time of UTC.
-    for tz in ["Asia/Tokyo", ":Asia/Tokyo", "Europe/London", "Atlantic/Azores", "Etc/GMT-2", "JST-9"] {
-        let warning = format!("would use {}; choose with --zone", tz.trim_start_matches(':'));
-        assert_has(&check(tz, "@daily true", &[]), &["times are in UTC", &warning]);
-    }
-    // The machine's own zone may still cause a warning.
-    let of_machine = check("UTC", "@daily true", &[]);
-    assert!(!of_machine.contains("would use UTC"), "{of_machine}");
-    for tz in ["", ":UTC", "Etc/UTC", "GMT", "UTC0", "Africa/Abidjan", "Mars", "/dev/zero"] {
-        assert_eq!(check(tz, "@daily true", &[]), of_machine, "{tz}");
-    }
-    assert_eq!(check("Asia/Tokyo", "CRON_TZ=Asia/Tokyo\n@daily true", &[]), "");
-    assert_eq!(check("Asia/Tokyo", "@daily true", &["--zone", "UTC"]), "");
-
-    // The smallest zone file: no transitions, and one local time that is nine hours ahead.
-    let counts = [0_u32, 0, 0, 0, 1, 4].map(u32::to_be_bytes).concat();
-    let zone = [&b"TZif"[..], &[0; 16], &counts, &(9 * 3600_u32).to_be_bytes(), b"\0\0JST\0"].concat();
-    let path = fleet.dir.path().join("localtime");
-    fs::write(&path, zone).expect("a writable directory");
-    assert_has(&check(&format!(":{}", path.display()), "@daily true", &[]), &["would use the zone in /"]);
 }
 
 #[test]

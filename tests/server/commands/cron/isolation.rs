@@ -71,7 +71,7 @@ fn crowded(fleet: &CronFixture, limit: &str, jobs: usize) -> Process {
     let script = format!("ulimit {limit}; exec \"$0\" cron --group shop --ttl 1h crontab");
     let mut command = Command::new("sh");
     command.args(["-c", &script, env!("CARGO_BIN_EXE_taskrunner")]);
-    Process::capture(command.env("REDIS_URL", fleet.server.url()).current_dir(&fleet.dir))
+    Process::capture(command.env("REDIS_URL", fleet.server.url()).envs([AT_HOME]).current_dir(&fleet.dir))
 }
 
 #[test]

@@ -164,9 +164,9 @@ fn jobs_that_the_system_refuses_to_start_share_one_warning_and_record_the_reason
     let variables = (0..40).map(|number| format!("VARIABLE_{number}={}\n", "x".repeat(60_000)));
     let jobs = (0..8).map(|job| format!("# taskrunner: name=job-{job}\n@every 1s echo {job}\n"));
     fleet.write("crontab", &String::from_iter(variables.chain(jobs)));
-    let script = "ulimit -S -s 8192; exec \"$0\" cron --group shop --commands-differ crontab";
+    let script = "ulimit -S -s 8192; exec \"$0\" cron --group shop --zone UTC --commands-differ crontab";
     let mut command = Command::new("sh");
-    command.args(["-c", script, env!("CARGO_BIN_EXE_taskrunner")]).current_dir(&fleet.dir);
+    command.args(["-c", script, env!("CARGO_BIN_EXE_taskrunner")]).envs([AT_HOME]).current_dir(&fleet.dir);
     command.env("REDIS_URL", fleet.server.url()).env("RUST_LOG", "taskrunner::cli::output=debug");
     let machine = Process::capture(&mut command);
 

@@ -140,7 +140,7 @@ fn a_job_that_is_run_by_hand_and_moved_to_an_earlier_hour_than_now_waits_for_tom
     set_due(&scene, old, old + HOUR * 24);
     // A success would cover the new time by itself.
     assert_eq!(end(scene.start(&[], "exit 1")).0, 1);
-    let run = scene.start(&["--cron", &daily_at(new)], LOG_DUE);
+    let run = scene.start(&["--cron", &daily_at(new), "--zone", "UTC"], LOG_DUE);
     run.prints("the next run is due");
     assert_eq!((scene.status().next_due, scene.written().as_str()), (Some(new + HOUR * 24), ""));
 }
@@ -156,7 +156,7 @@ fn a_misspelt_command_is_reported_at_the_start() {
 fn a_daily_run_is_not_repeated_after_the_clock_is_set_back() {
     let (scene, due) = (Scene::new(), this_second() + Duration::from_secs(90));
     set_due(&scene, due, due + HOUR * 24);
-    let run = scene.start(&["--cron", &daily_at(due)], LOG_DUE);
+    let run = scene.start(&["--cron", &daily_at(due), "--zone", "UTC"], LOG_DUE);
     run.prints("the next run is due");
     assert_eq!((scene.status().last_due, scene.status().next_due), (Some(due), Some(due + HOUR * 24)));
 }

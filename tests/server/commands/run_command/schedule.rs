@@ -64,7 +64,7 @@ fn a_cron_schedule_waits_for_its_time_in_its_zone() {
     // A winter day that is not today.
     let is_february = humantime::format_rfc3339(SystemTime::now()).to_string().contains("-02-");
     let (cron, day) = if is_february { ("0 3 24 12 *", "12-24") } else { ("0 3 29 2 *", "02-29") };
-    for (zone, hour) in [(&["--zone", "Europe/Berlin"][..], 2), (&[], 3)] {
+    for (zone, hour) in [(&["--zone", "Europe/Berlin"][..], 2), (&["--zone", "UTC"], 3)] {
         let due = &format!("-{day}T0{hour}:00:00Z");
         let run = scene.start(&[&["--cron", cron], zone].concat(), LOG_DUE);
         run.prints(due);
@@ -74,14 +74,14 @@ fn a_cron_schedule_waits_for_its_time_in_its_zone() {
         run.signal(Signal::TERM);
         assert_eq!((end(run).0, scene.written().as_str()), (128 + 15, ""));
     }
-    let _run = scene.start(&["--cron", "* * * * * *"], LOG_DUE);
+    let _run = scene.start(&["--cron", "* * * * * *", "--zone", "UTC"], LOG_DUE);
     assert!(time(&scene.wait_for_lines(1)[0]) <= scene.status().now, "no run is early");
 }
 
 #[test]
 fn a_schedule_that_has_had_its_last_time_stays_up_with_a_warning() {
     let scene = Scene::new();
-    let run = scene.start(&["--cron", "0 0 9 1 6 * 2020"], LOG_DUE);
+    let run = scene.start(&["--cron", "0 0 9 1 6 * 2020", "--zone", "UTC"], LOG_DUE);
     run.prints("has had its last due time");
     run.prints("no further due time");
     run.signal(Signal::TERM);

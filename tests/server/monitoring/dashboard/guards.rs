@@ -81,6 +81,20 @@ fn without_allow_changes_even_a_valid_form_is_refused() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn the_password_is_the_same_however_an_editor_has_saved_its_file() {
+    let server = Server::start();
+    let file = server.dir().join("password");
+    for (editor, bytes) in harness::editors::as_editors_save("hunter2\n") {
+        fs::write(&file, bytes).expect("it is written");
+        let dashboard =
+            Dashboard::start(&server.url(), None, &["--password-file", file.to_str().expect("UTF-8")]);
+        let status = |headers| dashboard.send("GET /metrics", headers, "").status;
+        assert_eq!([status(&[]), status(&["Authorization: Bearer hunter2"])], [401, 200], "{editor}");
+    }
+}
+
+#[test]
 fn the_password_guards_pages_actions_and_metrics_and_guessing_is_throttled() {
     let server = Server::start();
     let file = server.dir().join("password");

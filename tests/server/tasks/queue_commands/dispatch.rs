@@ -40,9 +40,21 @@ fn each_bad_line_is_reported_by_number_and_the_rest_are_dispatched() {
 }
 
 #[test]
+fn the_payloads_are_the_same_however_an_editor_has_saved_their_lines() {
+    let shop = Shop::new();
+    let files = harness::editors::as_editors_save("{\"to\":\"Zoë 😀\"}\n[1]\n\n2\n");
+    for (editor, bytes) in &files {
+        let (out, _) = shop.run("dispatch mail --format json").input(bytes).exits(0);
+        assert_eq!(column(&json_lines(&out), "line"), json!([1, 2, 4]), "{editor}");
+    }
+    let expected = Vec::from_iter(files.iter().flat_map(|_| [json!({"to": "Zoë 😀"}), json!([1]), json!(2)]));
+    assert_eq!(column(&shop.json("list --limit 100"), "payload"), json!(expected));
+}
+
+#[test]
 fn a_redis_error_stops_the_input_and_names_the_affected_lines() {
     let shop = Shop::new();
-    let start = || shop.run("dispatch mail --format json").input("1\n").prints(r#""line":1"#);
+    let start = || shop.run("dispatch mail --format json").input("10\n").prints(r#""line":1"#);
     let (refused, unanswered) = (start(), start());
     shop.0.command(&["CONFIG", "SET", "maxmemory", "1"]);
     let err = refused.input("2\n3\n").prints("nothing after line 3").exits(1).1;

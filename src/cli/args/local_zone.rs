@@ -12,10 +12,28 @@ const LOCALTIME: &str = "/etc/localtime";
 /// A zone's file has a few kB.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
+/// Why a schedule needs a zone, unless this machine is in UTC. `setting` is the text that goes before a zone's name.
+pub(crate) fn missing_zone(setting: &str) -> Option<String> {
+    let local = local_zone()?;
+    let name = if time_zone(&local).is_some() { &local } else { "AREA/CITY" };
+    Some(format!(
+        "no time zone is named, and this machine's cron would use {local}; add {setting}{name} to run at the same times \
+         as cron, or {setting}UTC to keep the times in UTC"
+    ))
+}
+
+/// Whether this machine's cron would use the zone of this name.
+pub(crate) fn is_local_zone(name: &str) -> bool {
+    match local_zone() {
+        Some(local) => local.eq_ignore_ascii_case(name),
+        None => time_zone(name).is_some_and(|zone| !differs_from_utc(&zone)),
+    }
+}
+
 /// The name of this machine's time zone, unless its times are those of UTC.
 ///
 /// `TZ` comes first. If that means UTC, the system's cron may still have followed `/etc/localtime`.
-pub(super) fn local_zone() -> Option<String> {
+fn local_zone() -> Option<String> {
     zone_in_variable().or_else(|| zone_in_file(Path::new(LOCALTIME)))
 }
 

@@ -1,0 +1,104 @@
+//! Refuses a valid crontab whose jobs would not run when and where they do under cron, or whose failures would be hidden.
+//!
+//! Each message gives the line to add, and the line that changes nothing. None quotes a command.
+
+use std::{env, io};
+
+use super::crontab::{CronJob, Crontab, DIRECTORY};
+use super::lint::USE_BASH;
+use super::shell::{ShellProbe, is_known_shell};
+use super::syntax::{ends_in_background, split_comment};
+use crate::cli::args::CronOptions;
+use crate::cli::args::local_zone::missing_zone;
+use crate::cli::output::{CliError, report, usage};
+use crate::cli::process::{Reaper, is_program};
+use crate::cli::release_link::is_working_directory;
+
+/// Prints every reason to refuse the file, except the last, which is the error.
+///
+/// `missing_directory` is the result of [`missing_directory`] at the start, since a deploy may move the home directory.
+pub(super) fn check(
+    crontab: &Crontab,
+    options: &CronOptions,
+    missing_directory: Option<&str>,
+    reaper: &Reaper,
+) -> Result<(), CliError> {
+    let jobs = || crontab.jobs.iter();
+    let mut refusals = Vec::new();
+
+    let lacks_zone =
+        |job: &&CronJob| job.variable("CRON_TZ").is_none() && !job.timetable.schedule.is_interval();
+    if options.zone.is_none()
+        && let Some(job) = jobs().find(lacks_zone)
+    {
+        refusals.extend(
+            missing_zone("CRON_TZ=").map(|reason| (job.line, reason + "; that line goes above the jobs")),
+        );
+    }
+    if let Some(job) = jobs().find(|job| !job.names_directory()) {
+        refusals.extend(missing_directory.map(|reason| (job.line, reason.to_owned())));
+    }
+    let mut probe = None;
+    for job in jobs() {
+        match hidden_status(job, &mut probe, reaper) {
+            Ok(reason) => refusals.extend(reason.map(|reason| (job.line, reason))),
+            // Each further question would hold up the jobs just as long.
+            Err(error) => {
+                refusals.push((
+                    job.line,
+                    format!("cannot ask the shell how it reads &>: {error}; write >FILE 2>&1"),
+                ));
+                break;
+            }
+        }
+    }
+
+    let describe = |(line, reason): &(usize, String)| format!("{}:{line}: {reason}", options.file.display());
+    let Some((last, others)) = refusals.split_last() else { return Ok(()) };
+    for refusal in others {
+        report(&describe(refusal));
+    }
+    Err(usage(describe(last)))
+}
+
+/// Why a job needs a directory, unless this process is in the home directory, where cron starts its jobs.
+pub(super) fn missing_directory() -> Option<String> {
+    let home = match env::home_dir().filter(|home| home.is_dir()) {
+        Some(home) if is_working_directory(&home) => return None,
+        Some(home) => home.display().to_string(),
+        None => "DIRECTORY".to_owned(),
+    };
+    Some(format!(
+        "no directory is named, and taskrunner was not started in the home directory, where cron runs its jobs; add \
+         HOME={home} above the jobs to run them there, or {DIRECTORY}=. to keep them where taskrunner starts"
+    ))
+}
+
+/// Why this job's failures would count as successes. The probe is started only if a line needs it.
+fn hidden_status<'a>(
+    job: &CronJob,
+    probe: &mut Option<ShellProbe<'a>>,
+    reaper: &'a Reaper,
+) -> io::Result<Option<String>> {
+    let shell = job.shell();
+    if !is_known_shell(shell) {
+        return Ok(ends_in_background(&job.command).then(|| {
+            format!("with this SHELL, the final & would make every run count as a success; remove it, or {USE_BASH}")
+        }));
+    }
+
+    let (code, _) = split_comment(&job.command);
+    if !code.replace("&&", " ").contains("&>") || !is_program(shell.as_ref(), None) {
+        return Ok(None);
+    }
+    let probe = match probe {
+        Some(probe) => probe,
+        None => probe.insert(ShellProbe::start(reaper)?),
+    };
+    Ok((!probe.redirects_both_outputs(shell)?).then(|| {
+        format!(
+            "this shell reads &> as & and >, so a failure would count as a success; {USE_BASH}, or write >FILE 2>&1, or \
+             to keep the command in the background, write & >FILE"
+        )
+    }))
+}
