@@ -7,6 +7,7 @@
 #                             They come from conda-forge, so the first run needs micromamba
 #   tests/servers.sh --promtool
 #                             prints the path of promtool: $PROMTOOL, else from the PATH, else Debian's
+#   tests/servers.sh --cron   prints the path of Debian's cron
 #
 # Exit status: 2 if a server is missing and cannot be installed.
 
@@ -66,27 +67,33 @@ install_from_conda_forge() {
     ln -sf "env/$1/bin/$program" "$dir/$1"
 }
 
-# Only unpacks the package, which would otherwise start a service. A private index avoids the need for root.
-promtool() {
-    type -P "${PROMTOOL:-promtool}" && return
-    if [ ! -x "$dir/promtool" ]; then
-        type -P apt-get >/dev/null || fail "no promtool: install Prometheus, or set PROMTOOL"
+# Only unpacks the first of these packages that exists, which would otherwise start a service, and keeps one of its programs.
+# A private index avoids the need for root.
+unpack() {
+    local program=$1 package
+    if [ ! -x "$dir/${program##*/}" ]; then
+        type -P apt-get >/dev/null || return
         local apt=(apt-get -q -o "Dir::State::Lists=$dir/apt" -o "Dir::Cache=$dir/apt")
         mkdir -p "$dir/apt/partial"
         cd "$dir/apt"
-        # It has a package of its own after Debian 12.
-        { "${apt[@]}" update && { "${apt[@]}" download promtool 2>/dev/null || "${apt[@]}" download prometheus; }; } >&2 ||
-            fail "apt-get can't download promtool; set PROMTOOL"
-        dpkg-deb --extract prom*.deb unpacked
-        mv unpacked/usr/bin/promtool "$dir"
+        "${apt[@]}" update >&2 || return
+        for package in "${@:2}"; do "${apt[@]}" download "$package" >&2 && break; done
+        dpkg-deb --extract ./*.deb unpacked && mv "unpacked$program" "$dir" || return
         rm -rf "$dir/apt"
     fi
-    printf '%s\n' "$dir/promtool"
+    printf '%s\n' "$dir/${program##*/}"
+}
+
+promtool() {
+    # It has a package of its own after Debian 12.
+    type -P "${PROMTOOL:-promtool}" || unpack /usr/bin/promtool promtool prometheus ||
+        fail "apt-get can't download promtool; install Prometheus, or set PROMTOOL"
 }
 
 case ${1:-} in
 '') one ;;
 --all) all ;;
 --promtool) promtool ;;
+--cron) unpack /usr/sbin/cron cron || fail "apt-get can't download cron" ;;
 *) fail "unknown argument $1; see the head of this file" ;;
 esac

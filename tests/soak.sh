@@ -34,6 +34,7 @@ monitoring   2  what proxies, Prometheus and other programs see; needs haproxy a
 problems    25  what `taskrunner problems` says about an ordinary month, a busy system with rolling deploys, and a blocked one
 run         26  `taskrunner run` while its processes are killed, stopped and cut off, once per period, and on a schedule
 cron        11  `taskrunner cron` on machines that are killed, broken, reloaded and rolled back, and 1,000 runs that race its checks
+debian-cron  4  one crontab under the cron of Debian and under `taskrunner cron`, outside UTC; needs apt, and root or sudo
 every        7  `every` has one success in each period, through kills, deploys, failures and wrong clocks; installs faketime
 logins       7  `every` and tasks while tokens expire, with and without `valid_for`, on one server, on Sentinel and on a cluster
 lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can
@@ -133,6 +134,15 @@ run() {
             export CRON_RELEASE
         fi
         soak cron::
+        ;;
+    debian-cron)
+        [ -e /usr/share/zoneinfo/Asia/Kathmandu ] || tests/scripts/install_packages.sh tzdata
+        DEBIAN_CRON=$(tests/servers.sh --cron)
+        export DEBIAN_CRON
+        # Only root can mount, and cron changes its groups.
+        local runner=()
+        [ "$(id -u)" = 0 ] || runner=(--config "target.'cfg(unix)'.runner = ['sudo', '--preserve-env']")
+        cargo test "${runner[@]}" --test soak -- --ignored --show-output cron::debian::
         ;;
     run) soak run_command:: ;;
     monitoring) soak monitoring:: $( ((!short)) || echo --skip haproxy --skip prometheus) ;;

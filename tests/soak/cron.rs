@@ -6,6 +6,8 @@
 #![allow(clippy::print_stderr, reason = "the test prints its measurements")]
 
 #[cfg(target_os = "linux")]
+mod debian;
+#[cfg(target_os = "linux")]
 mod keeper_check;
 
 use std::collections::BTreeSet;
