@@ -189,7 +189,7 @@ For a service, start the same line on every machine:
   taskrunner run --group worker -- ./worker
 
 For a nightly job, keep this running on every machine:
-  taskrunner run --group backup --cron '0 3 * * *' -- ./backup.sh
+  taskrunner run --group backup --cron '0 3 * * *' --zone UTC -- ./backup.sh
 
 To leave the timing to cron, use this in every machine's crontab:
   taskrunner run --group backup --once-per 15m -- ./backup.sh
