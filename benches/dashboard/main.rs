@@ -138,7 +138,15 @@ struct Dashboard {
 impl Dashboard {
     fn start(url: &str) -> Self {
         let mut command = Command::new(env!("CARGO_BIN_EXE_taskrunner"));
-        command.args(["dashboard", "--allow-changes", "--listen", "127.0.0.1:0", "--redis", url]);
+        command.args([
+            "dashboard",
+            "--no-auth",
+            "--allow-changes",
+            "--listen",
+            "127.0.0.1:0",
+            "--redis",
+            url,
+        ]);
         let mut dashboard = Self { process: Process::spawn(command.stdout(Stdio::piped())), port: 0 };
         let mut line = String::new();
         BufReader::new(dashboard.process.take_stdout()).read_line(&mut line).expect("a line");

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use self::access::Policy;
+use self::access::{Policy, SignIn};
 use self::routes::Site;
 use super::args::{DashboardOptions, PASSWORD_VARIABLE};
 use super::http::HttpServer;
@@ -42,8 +42,18 @@ pub(crate) struct Dashboard {
 }
 
 pub(crate) fn run(options: &DashboardOptions) -> Result<(), CliError> {
+    let sign_in = match (options.password()?, options.no_auth) {
+        (None, false) => SignIn::new_secret(),
+        (None, true) => SignIn::Off,
+        (Some(password), false) => SignIn::Password(password),
+        (Some(_), true) => {
+            return Err(usage(format!(
+                "--no-auth: a password is set too; drop the flag, or --password-file and {PASSWORD_VARIABLE}"
+            )));
+        }
+    };
     let policy = Policy {
-        password: options.password()?,
+        sign_in,
         hosts: options.allow_host.clone(),
         allows_changes: options.allow_changes,
         hides_payloads: options.hide_payloads,
@@ -59,18 +69,24 @@ pub(crate) fn run(options: &DashboardOptions) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Serves a dashboard for the demo: changes are allowed, and there is no password.
+/// Serves a dashboard for the demo: changes are allowed, and its address has a secret.
 pub(crate) fn start(store: RedisStore, listen: &str) -> Result<Dashboard, CliError> {
     Dashboard::serve(
         store,
         "demo",
         listen,
         "",
-        Policy { password: None, hosts: Vec::new(), allows_changes: true, hides_payloads: false },
+        Policy {
+            sign_in: SignIn::new_secret(),
+            hosts: Vec::new(),
+            allows_changes: true,
+            hides_payloads: false,
+        },
     )
 }
 
 impl Dashboard {
+    /// The address to open. Without a password it has the secret, so it belongs in no log.
     pub(crate) fn url(&self) -> &str {
         &self.url
     }
@@ -85,7 +101,7 @@ impl Dashboard {
         let cannot_listen =
             |error: io::Error| usage(format!("--listen: cannot listen on {listen:?}: {error}"));
         let addresses: Vec<_> = listen.to_socket_addrs().map_err(cannot_listen)?.collect();
-        if policy.password.is_none() && !addresses.iter().all(|it| it.ip().to_canonical().is_loopback()) {
+        if !policy.sign_in.is_password() && !addresses.iter().all(|it| it.ip().to_canonical().is_loopback()) {
             return Err(usage(format!(
                 "--listen: other machines can reach {listen}, so it needs a password; \
                  use --password-file or set {PASSWORD_VARIABLE}"
@@ -94,6 +110,11 @@ impl Dashboard {
         let listener = TcpListener::bind(&*addresses).map_err(cannot_listen)?;
         let address = listener.local_addr().map_err(cannot_listen)?;
         policy.hosts.extend(listen.rsplit_once(':').map(|(host, _)| host.to_owned()));
+        // A browser never sends the fragment, so no proxy can log it.
+        let fragment = match &policy.sign_in {
+            SignIn::Secret { secret, .. } => format!("#secret={secret}"),
+            SignIn::Password(_) | SignIn::Off => String::new(),
+        };
         let site = Arc::new(Site::new(store, name, prefix, policy));
         let server = HttpServer::start(listener, WORKERS, move |request| site.handle(&request))
             .map_err(|error| io_error("cannot start the HTTP server", &error))?;
@@ -103,6 +124,6 @@ impl Dashboard {
         } else {
             address.to_string()
         };
-        Ok(Self { url: format!("http://{host}{prefix}/"), _server: server })
+        Ok(Self { url: format!("http://{host}{prefix}/{fragment}"), _server: server })
     }
 }

@@ -35,7 +35,7 @@ has_standbys() { "$taskrunner" status --group invoices --check --min-standbys "$
 "$server" --bind 127.0.0.1 --port "$port" --dir "$work" --appendonly yes >"$work/server" &
 # Only the log proves that the port belongs to this server.
 wait_until grep 'Ready to accept' "$work/server"
-"$taskrunner" dashboard --listen 127.0.0.1:0 >"$work/dashboard" &
+"$taskrunner" dashboard --no-auth --listen 127.0.0.1:0 >"$work/dashboard" &
 
 start_candidate web-1
 leader=$!

@@ -21,13 +21,17 @@ pub(crate) struct DashboardOptions {
     #[arg(long)]
     pub(crate) allow_changes: bool,
 
-    /// Keep payloads, headers, results and checkpoints out of every page and search
+    /// Keep payloads, headers, results, checkpoints and jobs' output out of every page and search
     #[arg(long)]
     pub(crate) hide_payloads: bool,
 
     /// Require the password in this file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
+
+    /// Let everybody in, without a password or a secret; only behind a proxy that signs users in
+    #[arg(long)]
+    pub(crate) no_auth: bool,
 
     /// Host name that browsers may use, besides localhost and IP addresses; repeatable
     #[arg(long, value_name = "NAME", value_parser = host_name)]
@@ -79,11 +83,15 @@ fn path_prefix(text: &str) -> Result<String, &'static str> {
 }
 
 pub(super) const NOTES: &str = "\
-The dashboard is read-only unless you pass --allow-changes. The password comes
-from --password-file, or else from TASKRUNNER_DASHBOARD_PASSWORD. It serves
-plain HTTP, so put a TLS proxy in front of it on an untrusted network.
+Open the address that the dashboard prints. It has a secret that signs you in,
+and changes at every start. To use a password instead, pass --password-file or
+set TASKRUNNER_DASHBOARD_PASSWORD.
 
-/metrics has the figures of all groups. Send the password as a bearer token.
+The dashboard is read-only unless you pass --allow-changes. It serves plain
+HTTP, so put a TLS proxy in front of it on an untrusted network.
+
+/metrics has the figures of all groups, and no payloads or errors. It is open
+unless you set a password, which you then send as a bearer token.
 /livez answers without a password, and without calling Redis.
 
 Exit status:

@@ -1,7 +1,12 @@
-//! Who may see and change things: host names, the password, sessions and CSRF tokens.
+//! Who may see and change things: host names, the password or secret, sessions and CSRF tokens.
+//!
+//! Browsers send a cookie to every port of its host, and any user of the machine can listen on one. So a session that the
+//! secret starts is limited to a *private directory*, whose name only those who have signed in know. It has the same pages
+//! as the root, and gives no access by itself.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
 use std::time::Duration;
+
+use url::{Host, Url};
 
 use super::error::PageError;
 use super::recent::{Recent, random_token, same_secret};
@@ -14,12 +19,26 @@ const MAX_SESSIONS: usize = 1000;
 const MAX_GUESSES: usize = 10;
 const GUESS_WINDOW: Duration = Duration::from_secs(30);
 
+/// How the name of a private directory begins.
+pub(crate) const DIRECTORY_MARK: char = '~';
+
 pub(crate) struct Policy {
-    pub(crate) password: Option<String>,
+    pub(crate) sign_in: SignIn,
     /// The allowed host names, besides `localhost`.
     pub(crate) hosts: Vec<String>,
     pub(crate) allows_changes: bool,
     pub(crate) hides_payloads: bool,
+}
+
+/// What a visitor must know.
+pub(crate) enum SignIn {
+    Password(String),
+    /// Both are made at the start.
+    Secret {
+        secret: String,
+        directory: String,
+    },
+    Off,
 }
 
 pub(crate) struct Access {
@@ -36,7 +55,19 @@ pub(crate) struct Visitor {
     pub(crate) may_read: bool,
     pub(crate) may_change: bool,
     pub(crate) has_session: bool,
+    /// Whether the secret signs in, rather than a password.
+    pub(crate) uses_secret: bool,
     pub(crate) csrf_token: String,
+}
+
+impl SignIn {
+    pub(crate) fn new_secret() -> Self {
+        Self::Secret { secret: random_token(), directory: format!("{DIRECTORY_MARK}{:.20}", random_token()) }
+    }
+
+    pub(crate) fn is_password(&self) -> bool {
+        matches!(self, Self::Password(_))
+    }
 }
 
 impl Access {
@@ -52,26 +83,59 @@ impl Access {
     /// Prevents DNS rebinding, in which another site points its own name at this address. That takes a name, so any IP
     /// address is safe.
     pub(crate) fn allows_host(&self, request: &Request) -> bool {
-        let (name, _) = host_and_port(request);
-        let ipv6 = name.strip_prefix('[').and_then(|it| it.strip_suffix(']'));
         let mut names = self.policy.hosts.iter().map(String::as_str).chain(["localhost"]);
-        name.parse::<Ipv4Addr>().is_ok()
-            || ipv6.is_some_and(|it| it.parse::<Ipv6Addr>().is_ok())
-            || names.any(|it| it.eq_ignore_ascii_case(name))
-    }
-
-    pub(crate) fn visitor(&self, request: &Request) -> Visitor {
-        let token = session_ids(request).find_map(|id| self.sessions.get(id));
-        let may_read = token.is_some() || self.policy.password.is_none();
-        Visitor {
-            may_read,
-            may_change: may_read && self.policy.allows_changes,
-            has_session: token.is_some(),
-            csrf_token: token.unwrap_or_else(|| self.anonymous_token.clone()),
+        match origin(request).as_ref().and_then(Url::host) {
+            Some(Host::Domain(name)) => names.any(|it| it.eq_ignore_ascii_case(name)),
+            Some(Host::Ipv4(_) | Host::Ipv6(_)) => true,
+            None => false,
         }
     }
 
-    pub(crate) fn check_password(&self, guess: &str) -> Result<(), PageError> {
+    pub(crate) fn visitor(&self, request: &Request) -> Visitor {
+        self.with_session(session_ids(request).find_map(|id| self.sessions.get(id)))
+    }
+
+    /// A visitor without a session.
+    pub(crate) fn stranger(&self) -> Visitor {
+        self.with_session(None)
+    }
+
+    fn with_session(&self, csrf_token: Option<String>) -> Visitor {
+        let may_read = csrf_token.is_some() || matches!(self.policy.sign_in, SignIn::Off);
+        Visitor {
+            may_read,
+            may_change: may_read && self.policy.allows_changes,
+            has_session: csrf_token.is_some(),
+            uses_secret: self.private_directory().is_some(),
+            csrf_token: csrf_token.unwrap_or_else(|| self.anonymous_token.clone()),
+        }
+    }
+
+    /// Prometheus cannot know a secret that changes at every start.
+    pub(crate) fn has_open_metrics(&self) -> bool {
+        !self.policy.sign_in.is_password()
+    }
+
+    pub(crate) fn private_directory(&self) -> Option<&str> {
+        match &self.policy.sign_in {
+            SignIn::Secret { directory, .. } => Some(directory),
+            SignIn::Password(_) | SignIn::Off => None,
+        }
+    }
+
+    /// Checks the password or the secret.
+    pub(crate) fn check_guess(&self, guess: &str) -> Result<(), PageError> {
+        match &self.policy.sign_in {
+            SignIn::Password(password) => self.check_password(password, guess),
+            // It is too long to guess, so a limit would only let others lock its owner out.
+            SignIn::Secret { secret, .. } if same_secret(secret, guess.trim()) => Ok(()),
+            SignIn::Secret { .. } | SignIn::Off => {
+                Err(PageError::new("401 Unauthorized", "Wrong secret", "It changes at every start."))
+            }
+        }
+    }
+
+    fn check_password(&self, password: &str, guess: &str) -> Result<(), PageError> {
         if self.wrong_guesses.is_full() {
             return Err(PageError::new(
                 "429 Too Many Requests",
@@ -79,7 +143,7 @@ impl Access {
                 "Try again in 30 seconds.",
             ));
         }
-        if self.policy.password.as_ref().is_some_and(|password| same_secret(password, guess.trim())) {
+        if same_secret(password, guess.trim()) {
             return Ok(());
         }
         self.wrong_guesses.add(());
@@ -91,7 +155,7 @@ impl Access {
     pub(crate) fn sign_in(&self, request: &Request) -> String {
         let is_https = request.header("Origin").is_some_and(|origin| origin.starts_with("https://"));
         let secure = if is_https { "; Secure" } else { "" };
-        // Without `Path`, the browser limits the cookie to the dashboard's directory, even if a proxy has stripped that.
+        // Without `Path`, the browser limits the cookie to the request's directory, even if a proxy has stripped a part.
         format!(
             "{}={}; HttpOnly; SameSite=Lax{secure}",
             cookie_name(request),
@@ -116,14 +180,14 @@ impl Visitor {
     }
 }
 
-fn host_and_port(request: &Request) -> (&str, &str) {
-    let host = request.header("Host").unwrap_or_default();
-    host.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok()).unwrap_or((host, ""))
+/// The `Host` header, parsed.
+fn origin(request: &Request) -> Option<Url> {
+    Url::parse(&format!("http://{}", request.header("Host")?)).ok()
 }
 
 /// Browsers share cookies between ports, so two dashboards on one host need different names.
 fn cookie_name(request: &Request) -> String {
-    format!("taskrunner_session{}", host_and_port(request).1)
+    format!("taskrunner_session{}", origin(request).and_then(|url| url.port()).unwrap_or_default())
 }
 
 fn session_ids(request: &Request) -> impl Iterator<Item = &str> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::access::{Access, Policy};
+use super::access::{Access, DIRECTORY_MARK, Policy};
 use super::actions::Action;
 use super::error::PageError;
 use super::link::Link;
@@ -18,9 +18,10 @@ use crate::election::RedisStore;
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; \
     connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-const ASSETS: [(&str, &str, &str); 3] = [
+const ASSETS: [(&str, &str, &str); 4] = [
     ("style.css", "text/css; charset=utf-8", include_str!("assets/style.css")),
     ("live.js", "text/javascript; charset=utf-8", include_str!("assets/live.js")),
+    ("sign_in.js", "text/javascript; charset=utf-8", include_str!("assets/sign_in.js")),
     ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
 ];
 
@@ -73,8 +74,8 @@ impl Site {
         {
             return Reply::Now(Response::text("200 OK", "ok"));
         }
-        let page = match self.page_name(request) {
-            Ok(page) => page,
+        let (directory, page) = match self.locate(request) {
+            Ok(found) => found,
             Err(response) => return Reply::Now(response),
         };
         if let Some((_, content_type, body)) = ASSETS.iter().find(|(name, ..)| *name == page) {
@@ -92,7 +93,7 @@ impl Site {
             server_name: self.server_name.clone(),
         };
         if !request.is_read() {
-            self.post(request, frame)
+            self.post(request, directory, frame)
         } else if page == "metrics" {
             self.metrics(request, &frame)
         } else if frame.visitor.may_read {
@@ -104,7 +105,9 @@ impl Site {
         }
     }
 
-    fn page_name<'a>(&self, request: &'a Request) -> Result<&'a str, Response> {
+    /// The private directory that a request names, if any, and the page. Any such directory is served, so that the tabs of
+    /// an earlier start get the sign-in form.
+    fn locate<'a>(&self, request: &'a Request) -> Result<(Option<&'a str>, &'a str), Response> {
         if !self.access.allows_host(request) {
             let text = "this host name is not allowed; start the dashboard with --allow-host NAME";
             return Err(Response::text("421 Misdirected Request", text));
@@ -114,8 +117,13 @@ impl Site {
             return Err(response.header("Allow", "GET, HEAD, POST"));
         }
         let root = format!("{}/", self.prefix);
-        match request.path.strip_prefix(&root) {
-            Some(page) if !page.contains('/') => Ok(page),
+        match request.path.strip_prefix(&root).map(|path| (path, path.rsplit_once('/'))) {
+            Some((page, None)) => Ok((None, page)),
+            Some((_, Some((directory, page))))
+                if directory.starts_with(DIRECTORY_MARK) && !directory.contains('/') =>
+            {
+                Ok((Some(directory), page))
+            }
             _ if request.path == self.prefix => Err(Response::redirect(&root)),
             _ => {
                 Err(Response::text("404 Not Found", format!("the dashboard is at {root}; see --path-prefix")))
@@ -133,16 +141,19 @@ impl Site {
         }
     }
 
-    fn post(self: &Arc<Self>, request: &Request, frame: Frame) -> Reply {
+    fn post(self: &Arc<Self>, request: &Request, directory: Option<&str>, mut frame: Frame) -> Reply {
         let form = Link::parse("", &request.body);
+        if form.get("password").is_some() {
+            // The form was made without a session, even if the browser has one here.
+            frame.visitor = self.access.stranger();
+        }
         if let Err(error) = frame.visitor.check_form(request, form.get("csrf")) {
             return Reply::Now(dialogs::refused_form(&frame, &error));
         }
         // The sign-in form is shown in place of the requested page, and posts to the same address.
         Reply::Now(match (form.get("password"), Action::named(&frame.here.page)) {
-            (Some(password), _) => match self.access.check_password(password) {
-                Ok(()) => Response::redirect(&frame.here.to_string())
-                    .header("Set-Cookie", &self.access.sign_in(request)),
+            (Some(guess), _) => match self.access.check_guess(guess) {
+                Ok(()) => self.sign_in(request, directory, &frame.here),
                 Err(error) => dialogs::sign_in(&frame, Some(&error)),
             },
             _ if frame.here.page == "sign-out" => {
@@ -154,6 +165,22 @@ impl Site {
             (_, Some(action)) => return self.perform(action, frame.here, form.get("once")),
             (_, None) => dialogs::error(&frame, &PageError::invalid("This page has no action.")),
         })
+    }
+
+    /// Starts a session for a visitor who has the password or the secret, and returns to the page.
+    fn sign_in(&self, request: &Request, directory: Option<&str>, page: &Link) -> Response {
+        if let Some(private) = self.access.private_directory().filter(|it| directory != Some(it)) {
+            // The browser sends the form again, and so gets its cookie in the private directory.
+            let root = if directory.is_some() { ".." } else { "." };
+            return Response::text("307 Temporary Redirect", "")
+                .header("Location", &format!("{root}/{private}/{page}"));
+        }
+        let response = Response::redirect(&page.to_string());
+        // A second session would break the forms of the open tabs, and leave the first one behind at a sign-out.
+        if self.access.visitor(request).has_session {
+            return response;
+        }
+        response.header("Set-Cookie", &self.access.sign_in(request))
     }
 
     /// Redirects even after a failure or a timeout, so that reloading shows the result and never repeats the action.
@@ -185,10 +212,8 @@ impl Site {
     fn metrics(self: &Arc<Self>, request: &Request, frame: &Frame) -> Reply {
         let credentials = request.header("Authorization").and_then(|value| value.split_once(' '));
         let allowed = match credentials {
-            _ if frame.visitor.may_read => Ok(()),
-            Some((scheme, token)) if scheme.eq_ignore_ascii_case("Bearer") => {
-                self.access.check_password(token)
-            }
+            _ if frame.visitor.may_read || self.access.has_open_metrics() => Ok(()),
+            Some((scheme, token)) if scheme.eq_ignore_ascii_case("Bearer") => self.access.check_guess(token),
             _ => Err(PageError::new("401 Unauthorized", "Send the password as a bearer token", "")),
         };
         if let Err(error) = allowed {
@@ -198,7 +223,8 @@ impl Site {
         }
         self.later(|site| match site.outages.track(site.source.monitor.metrics().map_err(PageError::from)) {
             Ok(text) => Response::metrics(text),
-            Err(error) => Response::text("503 Service Unavailable", error.detail),
+            // Anybody may be asking, so only the log has the details.
+            Err(error) => Response::text("503 Service Unavailable", error.title),
         })
     }
 

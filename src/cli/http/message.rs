@@ -1,5 +1,7 @@
 //! Parses requests and encodes responses. No I/O.
 
+use url::{Position, Url};
+
 use crate::base::escape_controls;
 use crate::cli::output::secrets::redact;
 
@@ -45,18 +47,21 @@ impl Request {
                 return Err(Response::text("400 Bad Request", format!("invalid HTTP request: {error}")));
             }
         };
-        let (authority, target) = split_authority(head.path.unwrap_or_default());
+        let target = head.path.unwrap_or_default();
+        // The authority of a target in absolute form overrides the `Host` header (RFC 9112, section 3.2.2).
+        let absolute = Url::parse(target).ok().filter(|url| matches!(url.scheme(), "http" | "https"));
+        let target = absolute.as_ref().map_or(target, |url| &url[Position::BeforePath..]);
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let headers =
             head.headers.iter().map(|it| (it.name.to_owned(), String::from_utf8_lossy(it.value).into()));
         let request = Self {
             method: head.method.unwrap_or_default().to_owned(),
-            path: if path.is_empty() { "/" } else { path }.to_owned(),
+            path: path.to_owned(),
             query: query.to_owned(),
             body: Vec::new(),
-            headers: authority
-                .map(|host| ("Host".to_owned(), host.to_owned()))
-                .into_iter()
+            headers: absolute
+                .iter()
+                .map(|url| ("Host".to_owned(), url.authority().to_owned()))
                 .chain(headers)
                 .collect(),
         };
@@ -76,17 +81,6 @@ impl Request {
             Ok(_) => Err(Response::text("413 Content Too Large", "the request body is too long")),
             Err(_) => Err(Response::text("400 Bad Request", "invalid Content-Length")),
         }
-    }
-}
-
-/// Splits a target in absolute form, whose authority overrides the `Host` header (RFC 9112, section 3.2.2).
-fn split_authority(target: &str) -> (Option<&str>, &str) {
-    match target.split_once("://") {
-        Some((scheme, rest)) if ["http", "https"].iter().any(|known| known.eq_ignore_ascii_case(scheme)) => {
-            let (authority, path) = rest.split_at(rest.find(['/', '?']).unwrap_or(rest.len()));
-            (Some(authority), path)
-        }
-        _ => (None, target),
     }
 }
 

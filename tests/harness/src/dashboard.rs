@@ -10,19 +10,49 @@ pub const PASSWORD_VARIABLE: &str = "TASKRUNNER_DASHBOARD_PASSWORD";
 
 pub struct Dashboard {
     pub process: Process,
-    /// With a trailing slash.
+    /// With a trailing slash, and without the secret.
     pub url: String,
+    /// The end of the printed address. Empty unless it has a secret.
+    pub fragment: String,
+    /// The `Cookie` header of the session that the secret has started. Every request has it.
+    pub session: Option<String>,
 }
 
 impl Dashboard {
     pub fn start(redis: &str, password: Option<&str>, args: &[&str]) -> Self {
         let mut command = taskrunner(&["dashboard", "--redis", redis, "--listen", "127.0.0.1:0"]);
         command.args(args).env_remove(PASSWORD_VARIABLE).envs(password.map(|it| (PASSWORD_VARIABLE, it)));
-        let process = Process::capture(&mut command);
+        Self::of(Process::capture(&mut command))
+    }
+
+    /// Waits until a process prints its address, and signs in if that has a secret.
+    pub fn of(process: Process) -> Self {
         let line = eventually(CAP, || {
             process.stdout().split_once('\n').map(|(line, _)| line.to_owned()).ok_or("no address")
         });
-        Self { process, url: line.rsplit(' ').next().expect("a word").to_owned() }
+        let printed = line.rsplit(' ').next().expect("a word");
+        let (url, fragment) = printed.split_at(printed.find('#').unwrap_or(printed.len()));
+        let mut dashboard =
+            Self { process, url: url.to_owned(), fragment: fragment.to_owned(), session: None };
+        dashboard.session = fragment.strip_prefix("#secret=").map(|secret| dashboard.sign_in(secret));
+        dashboard
+    }
+
+    /// The address of a page, such as `queue?group=shop&queue=queue`, which signs a browser in.
+    pub fn link(&self, page: &str) -> String {
+        format!("{}{page}{}", self.url, self.fragment)
+    }
+
+    /// Sends the password or the secret. Returns the session's `Cookie` header.
+    #[track_caller]
+    pub fn sign_in(&self, password: &str) -> String {
+        let root = format!("/{}", self.url.splitn(4, '/').last().expect("a path"));
+        let form = format!("{}&password={password}", self.get(&root).form());
+        let mut answer = self.send(&format!("POST {root}"), &[], &form);
+        if answer.status == 307 {
+            answer = self.send(&format!("POST {root}{}/", answer.between("Location: ./", '/')), &[], &form);
+        }
+        format!("Cookie: {}", answer.between("Set-Cookie: ", ';'))
     }
 
     pub fn connect(&self) -> TcpStream {
@@ -33,7 +63,8 @@ impl Dashboard {
 
     /// `headers` override the default ones, because the first of a name counts.
     pub fn send(&self, line: &str, headers: &[&str], body: &str) -> Answer {
-        let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
+        let headers = headers.iter().copied().chain(self.session.as_deref());
+        let headers: String = headers.map(|header| format!("{header}\r\n")).collect();
         let (mut stream, mut text, length) = (self.connect(), String::new(), body.len());
         write!(
             stream,

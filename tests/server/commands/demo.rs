@@ -6,8 +6,9 @@ use std::process::Command;
 use std::{env, fs, iter};
 
 use harness::command_line::{fails, taskrunner};
+use harness::dashboard::Dashboard;
 use harness::server::Admin;
-use harness::{CAP, Process, eventually, http};
+use harness::{CAP, Process, eventually};
 use taskrunner::election::RedisStore;
 use taskrunner::runner::{HistorySpan, Monitor};
 
@@ -26,20 +27,13 @@ fn the_demo_shows_a_system_with_problems_and_leaves_nothing_behind_when_it_is_ki
     if let Some(server) = env::var_os("REDIS_SERVER").and_then(|server| fs::canonicalize(server).ok()) {
         symlink(server, directory.path().join("redis-server")).expect("a link");
     }
-    let demo = Process::capture(&mut demo(directory.path()));
-    let [address, socket] = eventually(CAP, || {
-        let printed = demo.stdout();
-        let urls =
-            printed.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n')?.split_once("://"));
-        <[String; 2]>::try_from(Vec::from_iter(urls.take(2).map(|(_, rest)| rest.to_owned())))
+    let demo = Dashboard::of(Process::capture(&mut demo(directory.path())));
+    let socket = eventually(CAP, || {
+        let printed = demo.process.stdout();
+        let socket = printed.split_once("unix://").and_then(|(_, rest)| rest.split_once('\n'));
+        socket.map(|(socket, _)| socket.to_owned()).ok_or("no socket")
     });
-    let port =
-        address.trim_start_matches("127.0.0.1:").trim_end_matches('/').parse().expect("a loopback port");
-    eventually(CAP, || {
-        let (_, page) = http::get(port, "/").expect("a page");
-        let expected = ["price-feeds", "search-indexer", "exit status 1", "paused", "dead letter"];
-        expected.into_iter().find(|text| !page.contains(text)).map_or(Ok(()), Err)
-    });
+    demo.shows("/", &["price-feeds", "search-indexer", "exit status 1", "paused", "dead letter"]);
     let monitor = Monitor::new(RedisStore::open(&format!("unix://{socket}")).expect("a valid URL"));
     let images = monitor.client("shop").and_then(|shop| shop.for_queue("images")).expect("a client");
     eventually(CAP, || {

@@ -35,7 +35,7 @@ fn a_command_is_run_inspected_and_forgotten() {
     redis.answers(&prefixed("check --group backup"), 3);
 
     let address = http_address();
-    let _dashboard = redis.cli(prefixed(&format!("dashboard --listen {address}"))).spawn();
+    let _dashboard = redis.cli(prefixed(&format!("dashboard --no-auth --listen {address}"))).spawn();
     Browser::new(&address).sees("", 200, "backup");
 
     assert_eq!(redis.command("EXISTS app:backup:{app:backup}:term"), Some(1));

@@ -11,5 +11,5 @@ const MAIN: &str = "group=example&queue=queue";
 /// Returns a visitor of a new dashboard, and its process.
 fn serve(redis: &Redis, options: &str) -> (Browser, impl Sized + use<>) {
     let address = http_address();
-    (Browser::new(&address), redis.cli(format!("dashboard --listen {address} {options}")).spawn())
+    (Browser::new(&address), redis.cli(format!("dashboard --no-auth --listen {address} {options}")).spawn())
 }

@@ -30,7 +30,7 @@ fn a_password_protects_the_pages_and_the_metrics() {
 #[test]
 fn a_proxy_may_use_another_host_name_and_a_path() {
     let (redis, address) = (Redis::start(), http_address());
-    let options = "--path-prefix /ops --allow-host a.invalid --allow-host b.invalid";
+    let options = "--no-auth --path-prefix /ops --allow-host a.invalid --allow-host b.invalid";
     let _dashboard = redis.cli(format!("dashboard --listen {address} {options}")).spawn();
     for (request, host, status) in [
         ("GET /ops/", "a.invalid", 200),
@@ -86,6 +86,7 @@ fn the_demo_serves_a_dashboard_on_a_server_of_its_own() {
     let demo = || redis.cli(format!("demo --dashboard --listen {address}"));
     demo().env("PATH", &redis.file("missing").display().to_string()).exits(1);
     let _demo = demo().env("PATH", &redis.path_for_demo()).spawn();
-    Browser::new(&address).sees("", 200, "");
+    Browser::new(&address).sees("", 401, "");
+    wait_until(|| http(&address, "GET /metrics").status == 200);
     assert_eq!(redis.command("DBSIZE"), Some(0));
 }

@@ -27,12 +27,6 @@ fn is_paused(runner: &TaskRunner) -> bool {
     runner.client().stats().expect("stats").is_paused
 }
 
-/// Returns the session's `Cookie` header.
-fn sign_in(dashboard: &Dashboard) -> String {
-    let answer = dashboard.send("POST /", &[], &(dashboard.get("/").form() + "&password=hunter2"));
-    format!("Cookie: {}", answer.between("Set-Cookie: ", ';'))
-}
-
 #[test]
 fn unsafe_or_invalid_options_prevent_the_start() {
     let server = Server::start();
@@ -41,6 +35,8 @@ fn unsafe_or_invalid_options_prevent_the_start() {
     let public = format!("0.0.0.0:{}", server.port());
     for (listen, args, password, expected) in [
         (&public, &[][..], None, "needs a password"),
+        (&public, &["--no-auth"], None, "needs a password"),
+        (&taken, &["--no-auth"], Some("hunter2"), "a password is set too"),
         (&taken, &[], None, "cannot listen"),
         (&taken, &[], Some(" \n"), "is empty"),
         (&taken, &[], Some("hunter2\nhunter2"), "single line"),
@@ -53,6 +49,43 @@ fn unsafe_or_invalid_options_prevent_the_start() {
         let message = refused(command);
         assert!(message.contains(expected), "{message}");
     }
+}
+
+#[test]
+fn without_a_password_a_new_secret_guards_all_but_the_metrics_which_have_no_payload_or_error() {
+    let mut server = Server::start();
+    let runner = TaskRunner::builder(server.url(), "shop")
+        .task(Task::new("mail").retries(0).concurrency_by(1, String::clone), |_: &Context, to: String| {
+            Err(to)
+        })
+        .start()
+        .expect("it starts");
+    runner.dispatch("mail", "PRIVATE").expect("an id");
+    let [mut dashboard, other] =
+        [(); 2].map(|()| Dashboard::start(&server.url(), None, &["--allow-changes"]));
+    dashboard.shows("/", &["new dead letters", "PRIVATE"]);
+    assert_ne!(dashboard.fragment, other.fragment);
+
+    let (secret, cookie) = (dashboard.fragment.replace("#secret=", ""), dashboard.session.take());
+    for path in ["/", QUEUE, "/~guess/", "/search?q=mail", "/ping", &format!("/?secret={secret}")] {
+        assert_eq!(dashboard.get(path).status, 401, "{path}");
+    }
+    let form = dashboard.get("/").form();
+    assert_eq!(dashboard.send(PAUSE, &[], &form).status, 401);
+    assert!(!is_paused(&runner));
+    // More than would lock out a password.
+    for _ in 0..11 {
+        let answer = dashboard.send("POST /", &[], &format!("{form}&password=wrong"));
+        assert!(answer.status == 401 && !answer.text.contains('~'), "{answer:?}");
+    }
+    assert_ne!(Some(dashboard.sign_in(&secret)), cookie);
+
+    assert_eq!(dashboard.get("/livez").status, 200);
+    let metrics = dashboard.shows("/metrics", &["200 OK", "dead_letters"]);
+    assert!(!metrics.text.contains("PRIVATE"), "{metrics:?}");
+    server.kill();
+    assert!(dashboard.get("/metrics").text.ends_with("\r\n\r\nRedis is unavailable\n"));
+    assert!(!dashboard.process.stderr().contains(&secret));
 }
 
 #[test]
@@ -74,7 +107,7 @@ fn a_change_needs_a_post_with_the_token_from_the_same_origin() {
 fn without_allow_changes_even_a_valid_form_is_refused() {
     let server = Server::start();
     let (runner, dashboard) = (shop(&server), Dashboard::start(&server.url(), Some("hunter2"), &[]));
-    let cookie = sign_in(&dashboard);
+    let cookie = dashboard.sign_in("hunter2");
     let answer = dashboard.send(PAUSE, &[&cookie], &dashboard.send("GET /", &[&cookie], "").form());
     assert!(answer.status == 403 && answer.text.contains("is read-only"), "{answer:?}");
     assert!(!is_paused(&runner));
@@ -104,7 +137,7 @@ fn the_password_guards_pages_actions_and_metrics_and_guessing_is_throttled() {
     for path in ["/", QUEUE, "/metrics", "/resign?group=shop"] {
         assert_eq!(dashboard.get(path).status, 401, "{path}");
     }
-    let (public_form, cookie) = (dashboard.get("/").form(), sign_in(&dashboard));
+    let (public_form, cookie) = (dashboard.get("/").form(), dashboard.sign_in("hunter2"));
     assert_eq!(dashboard.send(PAUSE, &[], &public_form).status, 401);
     assert_eq!(dashboard.send(PAUSE, &[&cookie], &public_form).status, 403);
     assert!(!is_paused(&runner));
@@ -127,8 +160,8 @@ fn the_password_guards_pages_actions_and_metrics_and_guessing_is_throttled() {
 #[test]
 fn only_known_host_names_and_paths_under_the_prefix_are_served() {
     let server = Server::start();
-    let dashboard =
-        Dashboard::start(&server.url(), None, &["--allow-host", "ops.test", "--path-prefix", "a/b/"]);
+    let args = ["--no-auth", "--allow-host", "ops.test", "--path-prefix", "a/b/"];
+    let dashboard = Dashboard::start(&server.url(), None, &args);
     let status = |host| dashboard.send("GET /a/b/", &[&format!("Host: {host}")], "").status;
     assert_eq!(["OPS.test:443", "localhost:1", "127.0.0.1", "[::1]", "[::1]:80"].map(status), [200; 5]);
     assert_eq!(["other.test", "localhost.test", "127.0.0.1.test", "a.ops.test", ""].map(status), [421; 5]);
