@@ -68,6 +68,10 @@ pub(crate) use shards::standbys_by_lease;
 #[cfg(feature = "runner")]
 pub(crate) use rules::succession::UNSTABLE_TERMS;
 
+// For the dashboard.
+#[cfg(feature = "cli")]
+pub(crate) use elector::resign_term;
+
 // These build on this folder, and only this file may name them.
 pub use crate::checks::Finding;
 pub use crate::jobs::{JobControl, PastRun, PeriodicRun, RunLog, control_job, once_per};

@@ -23,6 +23,8 @@ pub(crate) mod run_log;
 #[cfg(feature = "runner")]
 pub(crate) mod undone;
 
+#[cfg(feature = "cli")]
+pub(crate) use control::abort_run;
 pub use control::{JobControl, control_job};
 pub use once_per::{PastRun, PeriodicRun, once_per};
 pub use run_log::RunLog;

@@ -26,6 +26,8 @@ use super::store::{CallError, IntoLeaseStore};
 use crate::base::{Instant, locked};
 pub use builder::Builder;
 pub(crate) use builder::{EverySetup, RetryBackoff};
+#[cfg(feature = "cli")]
+pub(crate) use inspect::resign_term;
 pub use inspect::{inspect, resign, resign_to};
 use neighbours::JobListing;
 pub(crate) use neighbours::{GroupAddress, JobSignature};

@@ -1,5 +1,7 @@
 //! Passes an operator's requests to a scheduled command.
 
+use std::time::SystemTime;
+
 use crate::election::store::{IntoLeaseStore, group_in};
 use crate::election::{Error, keys};
 use crate::records::groups::{names_of_job, read};
@@ -33,6 +35,25 @@ pub fn control_job(
     group: &str,
     control: JobControl,
 ) -> Result<bool, Error> {
+    request(store, group, control, None)
+}
+
+/// Aborts the run that started at this time. The request names that run, so a later one ignores it.
+#[cfg(feature = "cli")]
+pub(crate) fn abort_run(
+    store: &(impl IntoLeaseStore + ?Sized),
+    group: &str,
+    started_at: SystemTime,
+) -> Result<bool, Error> {
+    request(store, group, JobControl::Abort, Some(started_at))
+}
+
+fn request(
+    store: &(impl IntoLeaseStore + ?Sized),
+    group: &str,
+    control: JobControl,
+    only_run: Option<SystemTime>,
+) -> Result<bool, Error> {
     let store = &*store.as_store()?;
     let named = group_in(store, group)?;
     let (lease, record) = read(store, &named, &fields::of_status(), "read the job of")?;
@@ -56,7 +77,9 @@ pub fn control_job(
         (JobControl::RunNow, _) if !status.job.is_run_requested => vec![fields::RUN_REQUEST.set(run)],
         (JobControl::Pause, None) => vec![fields::PAUSED.set(now)],
         (JobControl::Resume, Some(_)) => vec![fields::PAUSED.set(None), fields::RESUMED.set(now)],
-        (JobControl::Abort, _) if is_running => vec![fields::ABORT.set(run)],
+        (JobControl::Abort, _) if is_running && only_run.is_none_or(|it| Some(it) == run) => {
+            vec![fields::ABORT.set(run)]
+        }
         _ => return Ok(false),
     };
     let mut session = lend_records(store)?;

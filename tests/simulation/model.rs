@@ -478,7 +478,10 @@ fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 }
                 9..12 => Action::Release { token }.into(),
                 12 if dice.below(2) == 0 => LeaseScript::Look,
-                12 => LeaseScript::Resign { successor: (dice.below(2) == 1).then(|| ids[who].clone()) },
+                12 => LeaseScript::Resign {
+                    successor: (dice.below(2) == 1).then(|| ids[who].clone()),
+                    only_term: None,
+                },
                 17 => LeaseScript::RaiseFloor {
                     floor: (token + dice.pick(&[0, 1, 1 << 30])).min(HIGHEST_FLOOR),
                 },
@@ -566,7 +569,7 @@ fn the_model_finds_volunteers_as_the_scripts_do() {
         pair.advance(Duration::from_millis(*dice.pick(&[1, 1, 1, 5000, 9999, 10_000, 50_000])));
         let id = dice.pick(&ids);
         let action = match dice.below(12) {
-            0 => LeaseScript::Resign { successor: Some(id.clone()) },
+            0 => LeaseScript::Resign { successor: Some(id.clone()), only_term: None },
             1..4 => Action::Release { token }.into(),
             4..8 => {
                 let lasted = Duration::from_secs(*dice.pick(&[12, 100]));

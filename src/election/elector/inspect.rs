@@ -72,13 +72,32 @@ pub fn resign_to(
     group: &str,
     id: &str,
 ) -> Result<Option<Leader>, Error> {
+    ask_to_resign(store, group, id, None)
+}
+
+/// Like [`resign`], but asks nobody and returns `None` unless the term with this token still leads.
+#[cfg(feature = "cli")]
+pub(crate) fn resign_term(
+    store: &(impl IntoLeaseStore + ?Sized),
+    group: &str,
+    token: u64,
+) -> Result<Option<Leader>, Error> {
+    Ok(ask_to_resign(store, group, "", Some(token))?.filter(|leader| leader.token == Some(token)))
+}
+
+fn ask_to_resign(
+    store: &(impl IntoLeaseStore + ?Sized),
+    group: &str,
+    id: &str,
+    only_term: Option<u64>,
+) -> Result<Option<Leader>, Error> {
     let store = &*store.as_store()?;
     let group = group_in(store, group)?;
     let mut session = lend_session(store)?;
     let deadline = Deadline::new(Instant::now() + INSPECT_LIMIT, &session.waker());
 
     let successor = if id.is_empty() { None } else { Some(id.into()) };
-    let request = LeaseOperation::new(&group, LeaseScript::Resign { successor });
+    let request = LeaseOperation::new(&group, LeaseScript::Resign { successor, only_term });
     let answer = session.execute_one(request, &deadline);
     let answer = answer.map_err(|error| Error::store(Operation::Resign, group.name(), error))?;
 

@@ -101,8 +101,9 @@ pub(crate) enum LeaseScript {
     Look,
     /// See [`Action::RaiseFloor`].
     RaiseFloor { floor: u64 },
-    /// Ask whoever holds the lease to step down. It learns this with its next renewal.
-    Resign { successor: Option<InstanceId> },
+    /// Ask whoever holds the lease to step down. It learns this with its next renewal. With `only_term`, ask only
+    /// the term with that token.
+    Resign { successor: Option<InstanceId>, only_term: Option<u64> },
     /// Sent for the leader's job.
     Job(JobScript),
     /// Sent by a session itself, because of the reply to another script.

@@ -257,13 +257,20 @@ fn a_leader_is_asked_to_resign_with_its_next_renewal(store: &TestStore<'_>) {
     }
     let group = group();
     let (mut a, mut b) = (store.instance(&group, "a"), store.instance(&group, "b"));
-    expect_answer(b.act(LeaseScript::Resign { successor: None }), Answer::Vacant);
+    expect_answer(b.act(LeaseScript::Resign { successor: None, only_term: None }), Answer::Vacant);
     let token = a.win();
     assert!(!is_asked(a.renew(token)));
-    assert_eq!(expect_held(b.act(LeaseScript::Resign { successor: None })).token, Some(token));
+    assert_eq!(
+        expect_held(b.act(LeaseScript::Resign { successor: None, only_term: None })).token,
+        Some(token)
+    );
     assert!(is_asked(a.renew(token)) && is_asked(a.renew(token)), "also if the first answer is lost");
     let next = a.win();
     assert!(!is_asked(a.renew(next)), "the request was for the term before");
+    for term in [token, next] {
+        expect_held(b.act(LeaseScript::Resign { successor: None, only_term: Some(term) }));
+        assert_eq!(is_asked(a.renew(next)), term == next, "a request for one term reaches no other");
+    }
 }
 
 fn a_late_attempt_is_outdated(store: &TestStore<'_>) {

@@ -155,8 +155,8 @@ impl GroupKeys {
             }
             LeaseScript::Look => Ok(self.look_at_parking(server.now).into()),
             LeaseScript::RaiseFloor { floor } => Ok(self.raise_floor(floor, server).into()),
-            LeaseScript::Resign { ref successor } => {
-                Ok(self.ask_to_resign(successor.clone(), server.now).into())
+            LeaseScript::Resign { ref successor, only_term } => {
+                Ok(self.ask_to_resign(successor.clone(), only_term, server.now).into())
             }
             LeaseScript::Job(ref job) => Ok(self.execute_for_job(id, job, server).into()),
             LeaseScript::FollowUp(ref follow_up) => Ok(self.follow_up(operation, follow_up, server)?.into()),
@@ -344,10 +344,17 @@ impl GroupKeys {
 
     /// Asks the leader to step down with its next renewal, and says who holds the lease. `successor` is the standby
     /// that should lead next, or `None` to leave that open.
-    fn ask_to_resign(&mut self, successor: Option<InstanceId>, now: Duration) -> Answer {
+    fn ask_to_resign(
+        &mut self,
+        successor: Option<InstanceId>,
+        only_term: Option<u64>,
+        now: Duration,
+    ) -> Answer {
         let answer = self.look(now);
         // A lease without a token is parked or belongs to a Go instance, so nobody would read the request.
-        if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer {
+        if let Answer::Held(HeldLease { token: Some(token), .. }) = &answer
+            && only_term.is_none_or(|only| only == *token)
+        {
             self.resign = Some(*token);
             self.standbys.name_successor(successor);
         }

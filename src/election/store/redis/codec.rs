@@ -60,8 +60,8 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
         }
         LeaseScript::Look => eval(script!("look.lua"), group, None::<&str>),
         LeaseScript::RaiseFloor { floor } => eval(script!("raise_floor.lua"), group, floor),
-        LeaseScript::Resign { ref successor } => {
-            eval(script!("resign.lua"), group, successor.as_ref().map_or("", InstanceId::as_str))
+        LeaseScript::Resign { ref successor, only_term } => {
+            eval(script!("resign.lua"), group, (successor.as_ref().map_or("", InstanceId::as_str), only_term))
         }
         LeaseScript::Job(ref job) => job_command(group, id, job),
         LeaseScript::FollowUp(ref follow_up) => follow_up_command(operation, follow_up),

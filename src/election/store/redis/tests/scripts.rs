@@ -69,8 +69,12 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         ),
         (follow_up(FollowUpScript::Announce { token: 42 }), script!("announce.lua"), &["42"]),
         (operation(Action::RaiseFloor { floor: 41 }), script!("raise_floor.lua"), &["41"]),
-        (operation(LeaseScript::Resign { successor: None }), script!("resign.lua"), &[""]),
-        (operation(LeaseScript::Resign { successor: Some("you".into()) }), script!("resign.lua"), &["you"]),
+        (operation(LeaseScript::Resign { successor: None, only_term: None }), script!("resign.lua"), &[""]),
+        (
+            operation(LeaseScript::Resign { successor: Some("you".into()), only_term: None }),
+            script!("resign.lua"),
+            &["you"],
+        ),
         (
             job(JobScript::RecordFailure { token: 42, reason: "silent", error: "why".into() }),
             script!("record_failure.lua"),
