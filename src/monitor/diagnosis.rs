@@ -155,6 +155,13 @@ impl Snapshot {
             for (queue, read) in &group.queues {
                 let found = of_queue((name, leader), (queue, read), self.stuck_after, is_full).into_iter();
                 let found = found.filter(|problem| !(is_deploy && problem.kind == ProblemKind::NoWorkers));
+                let found = found.map(|problem| match problem.kind {
+                    // An instance that stops leaves no record, but the end of its term.
+                    ProblemKind::NoWorkers => {
+                        Problem { since: problem.since.max(group.left_at()), ..problem }
+                    }
+                    _ => problem,
+                });
                 problems.extend(found.map(|problem| match refusal {
                     Some(refusal) if server::is_silence(group, &problem) => {
                         server::explain_silence(refusal, problem)

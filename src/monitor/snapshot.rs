@@ -116,9 +116,13 @@ impl GroupSnapshot {
 
     /// Whether its last leader has left so recently that the next one may be about to start.
     pub(super) fn is_between_leaders(&self, allowed: Duration) -> bool {
-        let left_at = self.last_term.as_ref().and_then(|term| term.ended_at);
-        let vacant_for = left_at.and_then(|at| self.status.now.duration_since(at).ok());
-        self.status.lease.leader.is_none() && vacant_for.is_some_and(|time| time < allowed)
+        let vacant_for = self.left_at().and_then(|at| self.status.now.duration_since(at).ok());
+        vacant_for.is_some_and(|time| time < allowed)
+    }
+
+    /// When its last leader left, if nobody has followed.
+    pub(super) fn left_at(&self) -> Option<SystemTime> {
+        self.last_term.as_ref().filter(|_| self.status.lease.leader.is_none())?.ended_at
     }
 
     /// The group of the crontab that has this job.

@@ -12,6 +12,7 @@ use crate::election::{GroupKind, Leader, Reason};
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::records::store::RawRecord;
 use crate::records::{GroupStatus, TermEnd, TermRecord};
+use crate::runner::Problem;
 use crate::runner::diagnosis::outcomes::STUCK_AFTER;
 
 const NOTHING: [&str; 0] = [];
@@ -41,10 +42,13 @@ fn stopped(mut group: GroupSnapshot, seconds: u64) -> GroupSnapshot {
     group
 }
 
+fn problems(group: GroupSnapshot) -> Vec<Problem> {
+    Snapshot { groups: vec![group], server: Ok(Vec::new()), stuck_after: STUCK_AFTER }.problems()
+}
+
 /// Each problem's severity, kind and command, without the words that all commands share.
 fn verdicts(group: GroupSnapshot) -> Vec<String> {
-    let snapshot = Snapshot { groups: vec![group], server: Ok(Vec::new()), stuck_after: STUCK_AFTER };
-    let verdicts = snapshot.problems().into_iter().map(|problem| {
+    let verdicts = problems(group).into_iter().map(|problem| {
         let command = problem.command.unwrap_or_default().replace("taskrunner", ":");
         let command = command.replace(" --group shop", "").replace(" --queue queue", "");
         format!("{} {}{command}", problem.severity, problem.kind)

@@ -1,6 +1,6 @@
 //! Why a queue's tasks wait for a worker.
 
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::action::QueueAction;
 use super::outcomes::HANDOVER;
@@ -54,10 +54,17 @@ fn unserved(queue: &QueueView<'_>) -> Option<Problem> {
     let note = if queue.is_led_by_go() { " Go instances are not counted." } else { "" };
     (since <= queue.now() && queue.age(since) >= allowed).then(|| {
         Problem::critical(ProblemKind::NoWorkers, format!("{} has no workers", queue.subject))
-            .since(since)
+            .since(unserved_since(queue, since))
             .cause(format!("It has {}.{note}", counted(number(count), "unfinished task")))
             .advice("Start an instance that serves this queue.")
     })
+}
+
+/// Tasks can be far older than the loss of their workers, so this is the latest sign of a worker since `oldest_work`.
+fn unserved_since(queue: &QueueView<'_>, oldest_work: SystemTime) -> SystemTime {
+    let points = queue.details.history.iter().flat_map(|history| &history.points);
+    let runs = points.filter(|point| point.succeeded.max(point.failed) > Some(0)).map(|point| point.start);
+    runs.chain(queue.details.worker_seen).filter(|at| *at <= queue.now()).fold(oldest_work, Ord::max)
 }
 
 fn stalled(queue: &QueueView<'_>, time: Option<Duration>, state: &str) -> Option<Problem> {

@@ -60,6 +60,8 @@ pub(crate) struct QueueDetails {
     pub(crate) streaks: BTreeMap<String, TaskStreaks>,
     /// By the name of their task, when the runs last ended. It can be up to ten minutes too late.
     pub(crate) last_runs: BTreeMap<String, SystemTime>,
+    /// When a crashed instance that served the queue last reported. Read only if the queue has tasks and no workers.
+    pub(crate) worker_seen: Option<SystemTime>,
     /// The oldest first.
     pub(crate) runs: Vec<LongRun>,
     pub(crate) lines: Vec<Line>,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::{NOTHING, ago, group, stopped, verdicts};
+use super::{NOTHING, ago, group, problems, stopped, verdicts};
 use crate::base::unix_ms;
 use crate::election::GroupKind;
 use crate::monitor::snapshot::GroupSnapshot;
@@ -213,6 +213,28 @@ fn old_tasks_have_no_workers_only_once_a_deploy_would_have_started_some() {
         ["critical no_workers", "warning failing: history"],
         "a restart loop is no deploy"
     );
+}
+
+#[test]
+fn a_queue_has_no_workers_since_the_last_sign_of_one() {
+    let mut queue = idle();
+    queue.stats.instances = 0;
+    queue.stats.queue_workers = 0;
+    queue.stats.length = 1;
+    queue.stats.oldest = Some(600 * SECOND);
+    let since = |group| {
+        let problems = problems(group);
+        problems.into_iter().find(|it| it.kind == ProblemKind::NoWorkers).and_then(|it| it.since)
+    };
+    assert_eq!(since(shop(queue.clone())), Some(ago(600)), "it never had any");
+    assert_eq!(since(stopped(shop(queue.clone()), 40)), Some(ago(40)), "the last leader has stopped");
+
+    let mut runs = history(&[1], Vec::new());
+    runs.points[0].succeeded = Some(1);
+    queue.details.history = Some(runs);
+    assert_eq!(since(shop(queue.clone())), Some(ago(360)), "a task has run");
+    queue.details.worker_seen = Some(ago(23));
+    assert_eq!(since(shop(queue)), Some(ago(23)), "an instance has crashed");
 }
 
 #[test]

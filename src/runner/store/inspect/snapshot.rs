@@ -204,6 +204,9 @@ impl InspectionStore<'_> {
         stats: &Stats,
         details: &mut QueueDetails,
     ) -> Result<(), Error> {
+        if stats.queue_workers == 0 && stats.length + stats.limited + stats.failing + stats.outbox > 0 {
+            details.worker_seen = self.session.instances().last_report()?;
+        }
         if stats.failing > 0 {
             self.add_failing(details)?;
         }

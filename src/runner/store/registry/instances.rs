@@ -3,11 +3,12 @@
 //! An instance id maps to these, separated by tabs: `<Unix ms> <workers> <host>`, its main stream, the streams it
 //! serves if they differ, and `stalled=<seconds>` while all its workers stay busy.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, SystemTime};
 
 use redis::{Cmd, Value, cmd};
 
-use crate::base::millis;
+use crate::base::{from_unix_ms, millis};
 use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::settings::Settings;
@@ -157,6 +158,21 @@ impl InstanceStore<'_> {
         let replies = self.session.connection.send_all(&keys.instances, instances_commands(keys));
         let replies = Result::from_iter(replies).map_err(failed)?;
         parse_instances(replies).ok_or_else(|| failed(malformed()))
+    }
+
+    /// When an instance that serves this queue last reported, if one has left its record behind, as after a crash.
+    pub(crate) fn last_report(&mut self) -> Result<Option<SystemTime>, Error> {
+        let key = &self.session.keys.instances;
+        let records: BTreeMap<String, String> = self
+            .session
+            .query(key, cmd("HGETALL").arg(key))
+            .map_err(|error| Error::call(format!("read the instances in {key:?}"), error))?;
+        let reports = records.iter().filter_map(|(id, record)| {
+            let reported_ms = record.split_once(' ')?.0.parse().ok()?;
+            // It was not outdated at its own time.
+            parse_record(id, record, reported_ms)?.serves(self.session.store).then_some(reported_ms)
+        });
+        Ok(reports.max().and_then(from_unix_ms))
     }
 
     pub(crate) fn count(&mut self) -> Result<InstanceCount, Error> {
