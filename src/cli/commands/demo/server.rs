@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use std::{env, thread};
+use std::{env, io, thread};
 
 use crate::base::Instant;
 use crate::cli::output::{CliError, io_error};
@@ -17,7 +17,7 @@ const NOT_INSTALLED: &str = "this demo needs redis-server or valkey-server on th
     `apt install redis-server`, `dnf install valkey` or `brew install valkey`";
 
 /// Runs the server `$1` in the directory `$2`. The kernel closes the shell's input when this process ends, even by
-/// SIGKILL. The shell then kills its process group, which has only itself and the server.
+/// SIGKILL. The shell then kills its process group, which has only itself, the server and its clients.
 const WATCHDOG: &str = r#"
 ("$1" --port 0 --unixsocket "$2/socket" --dir "$2" --save '' >"$2/log" 2>&1; mv "$2/log" "$2/ended") &
 trap '' HUP INT TERM
@@ -66,6 +66,17 @@ impl PrivateServer {
 
     pub(super) fn url(&self) -> String {
         format!("unix://{}/socket", self.directory.display())
+    }
+
+    /// With this URL, a new group has a leader at once.
+    pub(super) fn ephemeral_url(&self) -> String {
+        format!("{}?ephemeral=true", self.url())
+    }
+
+    /// Starts a silent client, which is killed together with the server.
+    pub(super) fn spawn(&self, client: &mut Command) -> io::Result<()> {
+        client.process_group(self.watchdog.id().cast_signed());
+        client.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(drop)
     }
 
     /// Fails if the server has exited.

@@ -19,16 +19,18 @@ The command line works too:";
 pub(super) fn run(listen: &str) -> Result<(), CliError> {
     let server = PrivateServer::start()?;
     let url = server.url();
-    let store = RedisStore::open(&format!("{url}?ephemeral=true"))?;
+    let store = RedisStore::open(&server.ephemeral_url())?;
     let dashboard = crate::cli::dashboard::start(store.clone(), listen)?;
     let failed =
         |error: Box<dyn Error>| CliError::Runtime(format!("cannot start the sample system: {error}"));
     charts::fill(&url).map_err(failed)?;
     let shop = shop::Shop::open(&store).map_err(failed)?;
-    let _jobs = jobs::start(&store).map_err(failed)?;
+    let _jobs = jobs::start(&server, &store).map_err(failed)?;
     print(format!("Open {}\n\n{INTRODUCTION}\n  taskrunner groups --redis {url}", dashboard.url()))?;
+    let mut has_backup = false;
     loop {
         server.check()?;
+        has_backup = has_backup || jobs::request_backup(&store);
         // The dashboard shows an outage, and the shop carries on after it.
         shop.tick().ok();
         thread::sleep(shop::TICK);
