@@ -12,8 +12,7 @@ mod finished;
 mod system;
 
 use std::convert::Infallible;
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -165,20 +164,17 @@ impl Dashboard {
 
     /// Requests a search's page until it has finished. Returns the time of each request in milliseconds.
     fn search(&self, text: &str) -> Vec<f64> {
-        let (mut stream, mut redirect) =
-            (TcpStream::connect(("127.0.0.1", self.port)).expect("it listens"), String::new());
-        write!(stream, "GET /search?q={text} HTTP/1.1\r\nHost: localhost\r\n\r\n").expect("it is sent");
-        stream.read_to_string(&mut redirect).expect("a response");
-        let path = redirect.lines().find_map(|line| line.strip_prefix("Location: .")).expect("a redirect");
+        let mut path = format!("/search?q={text}");
         let mut steps = Vec::new();
         loop {
             let began = Instant::now();
-            let (_, page) = http::get(self.port, path).expect("a response");
+            let (_, page) = http::get(self.port, &path).expect("a response");
             steps.push(began.elapsed().as_secs_f64() * 1000.0);
-            if !page.contains("Searching") {
+            let Some((_, next)) = page.split_once("data-next=\".") else {
                 assert!(page.contains("Found 0 among"), "{page}");
                 return steps;
-            }
+            };
+            path = next.split('"').next().expect("an address").replace("&#38;", "&");
         }
     }
 

@@ -2,6 +2,7 @@
 
 pub(super) mod crontab;
 pub(super) mod group_status;
+pub(super) mod indent;
 mod json;
 mod layout;
 pub(super) mod secrets;

@@ -4,22 +4,55 @@ use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::thread;
 
+use crossbeam_channel::{Receiver, unbounded};
+use harness::CAP;
+
 use crate::browser::{Browser, ENTER};
 use crate::marked;
 use crate::shop::Shop;
 
 /// Serves one page on another port. Browsers send the dashboard's cookie with its requests, as from a sibling domain.
-fn other_site(html: String) -> String {
+/// Returns its address, and the head of each request.
+fn other_site(html: String) -> (String, Receiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let url = format!("http://{}/", listener.local_addr().expect("an address"));
+    let (sender, requests) = unbounded();
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            BufReader::new(&stream).lines().map_while(Result::ok).find(String::is_empty);
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head = String::from_iter(lines.take_while(|line| !line.is_empty()));
             // The browser also opens connections that it never uses.
-            write!(stream, "HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n{html}").ok();
+            if !head.is_empty() {
+                sender.send(head).ok();
+                write!(stream, "HTTP/1.0 200 OK\r\nContent-Type: text/html\r\n\r\n{html}").ok();
+            }
         }
     });
-    url
+    (url, requests)
+}
+
+#[test]
+fn without_a_password_only_the_printed_address_signs_in() {
+    let (shop, browser) = (Shop::start(), Browser::start());
+    shop.dispatch("mail", "private");
+    shop.wait_until(|stats| stats.dead_letters == 1);
+    let dashboard = &shop.dashboard;
+    browser.open(&format!("{}search?q=private", dashboard.url)).shows(&["Sign in"]).lacks("private");
+    browser.fill("password", "guess").press(&[ENTER]).shows(&["Wrong secret"]);
+
+    // The second time, the browser has a session already.
+    for _ in 0..2 {
+        browser.open(&dashboard.url).open(&dashboard.link("")).shows(&["private", "Sign out"]);
+    }
+    let address = browser.eval("location.href").as_str().expect("an address").to_owned();
+    assert!(!address.contains(&dashboard.fragment["#secret=".len()..]), "{address}");
+
+    // Any user of the machine could run this site.
+    let (url, requests) = other_site(String::new());
+    browser.open(&url);
+    let request = requests.recv_timeout(CAP).expect("a request");
+    assert!(!request.contains("taskrunner_session"), "{request}");
+    browser.open(&address).click("Sign out").open(&address).shows(&["Sign in"]);
 }
 
 #[test]
@@ -41,23 +74,11 @@ fn under_a_prefix_a_wrong_password_and_a_cross_site_form_are_refused() {
     );
     let form =
         format!("<form method=post action='{action}'><button name=csrf value={token}>Win</button></form>");
-    browser.open(&other_site(form)).click("Win").shows(&["Request refused", "Sign out"]);
+    browser.open(&other_site(form).0).click("Win").shows(&["Request refused", "Sign out"]);
     shop.wait_until(|stats| !stats.is_paused);
 
     browser.click("Go to the overview").click(&marked("shop")).click("Pause queue").shows(&["is paused"]);
     browser.click("Sign out").open(&shop.queue_url()).shows(&["Dashboard password"]);
-}
-
-#[test]
-fn a_read_only_dashboard_offers_no_actions() {
-    let (shop, browser) = (Shop::with(None, &[], |builder| builder), Browser::start());
-    shop.dispatch("mail", "bounced");
-    shop.wait_until(|stats| stats.dead_letters == 1);
-    browser.open(&shop.dashboard.url);
-    for link in ["shop", "Dead", "View latest"] {
-        browser.click(link).shows(&["Read-only"]);
-        assert_eq!(browser.eval("document.querySelectorAll('[method=post], .button.critical').length"), 0);
-    }
 }
 
 #[test]

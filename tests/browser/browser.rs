@@ -8,24 +8,74 @@ use crate::webdriver::Session;
 pub(crate) const TAB: &str = "\u{e004}";
 pub(crate) const ENTER: &str = "\u{e007}";
 
-pub(crate) struct Browser(Session);
+pub(crate) struct Browser {
+    session: Session,
+    has_javascript: bool,
+}
 
 impl Browser {
     pub(crate) fn start() -> Self {
-        Self(Session::start())
+        Self { session: Session::start(), has_javascript: true }
     }
 
     /// The pages' scripts are blocked. Those of the test still run.
     pub(crate) fn without_javascript() -> Self {
-        let browser = Self::start();
+        let browser = Self { has_javascript: false, ..Self::start() };
         browser.emulate("setScriptExecutionDisabled", json!({"value": true}));
         browser
     }
 
+    /// If the address has a secret, this returns once that has signed the browser in.
     #[track_caller]
     pub(crate) fn open(&self, url: &str) -> &Self {
-        self.0.command("url", json!({"url": url})).expect("the page loads");
+        self.session.command("url", json!({"url": url})).expect("the page loads");
+        let Some((_, secret)) = url.split_once("#secret=") else { return self };
+        if !self.has_javascript {
+            self.fill("password", secret).press(&[ENTER]);
+        }
+        self.wait_until("document.readyState == 'complete' && !document.getElementById('password')")
+    }
+
+    /// Sends a command such as `back` or `refresh`.
+    #[track_caller]
+    pub(crate) fn go(&self, command: &str) -> &Self {
+        self.session.command(command, json!({})).expect("the page loads");
         self
+    }
+
+    /// Waits until the page shows these texts, while it asks the dashboard far more often than it would.
+    #[track_caller]
+    pub(crate) fn updates_to(&self, texts: &[&str]) -> &Self {
+        eventually(CAP, || self.find_texts(texts).inspect_err(|_| self.hasten_update()));
+        self.shows(texts)
+    }
+
+    /// Like `updates_to`, until this text is gone.
+    #[track_caller]
+    pub(crate) fn drops(&self, text: &str) -> &Self {
+        eventually(CAP, || {
+            self.hasten_update();
+            self.text().and_then(|page| if page.contains(text) { Err(page) } else { Ok(self) })
+        })
+    }
+
+    #[track_caller]
+    pub(crate) fn lacks(&self, text: &str) -> &Self {
+        let page = eventually(CAP, || self.text());
+        assert!(!page.contains(text), "{text} in: {page}");
+        self
+    }
+
+    /// Sets the clock of the page's script forward.
+    #[track_caller]
+    pub(crate) fn skip_a_minute(&self) -> &Self {
+        self.eval("void (Date.now = (now => () => now() + 60000)(Date.now))");
+        self
+    }
+
+    fn hasten_update(&self) {
+        // It fails if the page is replaced meanwhile.
+        self.run("document.dispatchEvent(new Event('visibilitychange'))", &[]).ok();
     }
 
     #[track_caller]
@@ -37,7 +87,7 @@ impl Browser {
     #[track_caller]
     pub(crate) fn emulate(&self, command: &str, parameters: Value) {
         let body = json!({"cmd": format!("Emulation.{command}"), "params": parameters});
-        self.0.command("goog/cdp/execute", body).expect("Chromium can emulate it");
+        self.session.command("goog/cdp/execute", body).expect("Chromium can emulate it");
     }
 
     /// Waits until all the texts are visible. Checks that no markup was injected, and that the page fits the window.
@@ -71,7 +121,7 @@ impl Browser {
     #[track_caller]
     pub(crate) fn reload_until(&self, texts: &[&str]) -> &Self {
         eventually(CAP, || {
-            self.find_texts(texts).inspect_err(|_| drop(self.0.command("refresh", json!({}))))
+            self.find_texts(texts).inspect_err(|_| drop(self.session.command("refresh", json!({}))))
         });
         self.shows(texts)
     }
@@ -80,6 +130,18 @@ impl Browser {
     #[track_caller]
     pub(crate) fn click(&self, label: &str) -> &Self {
         self.click_in_row("", label)
+    }
+
+    /// Clicks an element with the mouse, and stays on the page.
+    #[track_caller]
+    pub(crate) fn click_on(&self, selector: &str) -> &Self {
+        eventually(CAP, || {
+            let found =
+                self.session.command("element", json!({"using": "css selector", "value": selector}))?;
+            let id = found.as_object().and_then(|element| element.values().next()?.as_str());
+            self.session.command(&format!("element/{}/click", id.ok_or("no element")?), json!({}))
+        });
+        self
     }
 
     /// Like `click`, in the table row that has this text.
@@ -91,7 +153,7 @@ impl Browser {
         eventually(CAP, || {
             let found = self.run(find, &[row, label])?;
             let id = found.as_object().and_then(|element| element.values().next()?.as_str());
-            self.0
+            self.session
                 .command(&format!("element/{}/click", id.ok_or(format!("no {label} in {found}"))?), json!({}))
         });
         self.wait_until("!window.isOld && document.readyState == 'complete'")
@@ -106,7 +168,7 @@ impl Browser {
     pub(crate) fn fill(&self, field: &str, text: &str) -> &Self {
         self.eval(&format!("document.querySelector('input[name={field}]').focus()"));
         let body = json!({"cmd": "Input.insertText", "params": {"text": text}});
-        self.0.command("goog/cdp/execute", body).expect("it is typed");
+        self.session.command("goog/cdp/execute", body).expect("it is typed");
         self
     }
 
@@ -115,7 +177,7 @@ impl Browser {
         let strokes =
             keys.iter().flat_map(|key| ["keyDown", "keyUp"].map(|kind| json!({"type": kind, "value": key})));
         let keyboard = json!({"type": "key", "id": "keyboard", "actions": Value::from_iter(strokes)});
-        self.0.command("actions", json!({"actions": [keyboard]})).expect("the keys are pressed");
+        self.session.command("actions", json!({"actions": [keyboard]})).expect("the keys are pressed");
         self
     }
 
@@ -136,6 +198,6 @@ impl Browser {
     }
 
     fn run(&self, script: &str, args: &[&str]) -> Result<Value, String> {
-        self.0.command("execute/sync", json!({"script": script, "args": args}))
+        self.session.command("execute/sync", json!({"script": script, "args": args}))
     }
 }

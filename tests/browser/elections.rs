@@ -26,13 +26,13 @@ fn terms_runs_and_shards_are_shown_and_only_the_confirmed_leader_resigns() {
     let run = log.start(&leads(&first), None).expect("it is stored");
     log.finish(&run, RunOutcome::Failed, &marked("disk full")).expect("it is stored");
 
-    browser.open(&dashboard.url).shows(&[&marked("disk full")]).click(&format!("Job {group} failed"));
+    browser.open(&dashboard.link("")).shows(&[&marked("disk full")]).click(&format!("Job {group} failed"));
     browser.shows(&[&marked("zone"), "Still leading", "Recent runs", &format!("{} Failed", marked("first"))]);
     browser.click("Resign").shows(&[&format!("Ask {} to resign?", marked("first"))]);
     first.stop().expect("it stops");
     let second = join("second");
     leads(&second);
-    browser.click("Ask").shows(&["no longer leads", "Stopped"]);
+    browser.click("Ask").shows(&["That term has already ended", "Stopped"]);
 
     let third = join("third");
     browser.reload_until(&["Standbys 1", &marked("third")]);

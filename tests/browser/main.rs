@@ -3,9 +3,12 @@
 mod access;
 mod browser;
 mod elections;
+mod jobs;
 mod live;
 mod on_call;
 mod queues;
+mod search;
+mod servers;
 mod shop;
 mod webdriver;
 

@@ -22,7 +22,7 @@ fn one_search_finds_a_customers_task_among_100_000() {
             .iter()
             .all(Result::is_ok)
     );
-    browser.open(&shop.dashboard.url).fill("q", "Customer99998@example.com").press(&[ENTER]);
+    browser.open(&shop.dashboard.link("")).fill("q", "Customer99998@example.com").press(&[ENTER]);
     browser.shows(&["Searching: found 0 in the first", "of about 100,000 tasks"]);
     browser.wait_for_search(100_000);
     browser.shows(&["Found 1 among 100,000 tasks", r#"{"to":"customer99998@example.com"}"#, "Waiting"]);
@@ -35,7 +35,7 @@ fn the_slowest_kind_of_task_is_one_click_from_the_overview() {
     assert!(shop.runner.client().dispatch_many("fast", [0; 20]).iter().all(Result::is_ok));
     shop.runner.dispatch(marked("slow").as_str(), &1200).expect("an id");
     let browser = Browser::start();
-    browser.open(&shop.dashboard.url).click(&format!("{} / ", marked("shop")));
+    browser.open(&shop.dashboard.link("")).click(&format!("{} / ", marked("shop")));
     browser.reload_until(&[&format!("Replaced {} 1.", marked("slow")), " 1 0 fast ", " 20 0"]);
 }
 
@@ -79,7 +79,7 @@ fn a_large_payload_is_collapsed() {
     let (shop, browser) = (Shop::start(), Browser::without_javascript());
     let sent = shop.runner.client().prepare(&marked("mail")).queue("bulk").send(&Vec::from_iter(0..5000));
     browser
-        .open(&format!("{}search?q={}", shop.dashboard.url, sent.expect("it is sent").id()))
+        .open(&shop.dashboard.link(&format!("search?q={}", sent.expect("it is sent").id())))
         .shows(&["Payload", "characters"]);
     for is_open in [false, true] {
         browser.eval(&format!("document.querySelector('details').open = {is_open}"));
@@ -88,4 +88,42 @@ fn a_large_payload_is_collapsed() {
             json!([is_open, true])
         );
     }
+}
+
+#[test]
+fn a_queue_has_had_no_workers_only_since_they_were_killed() {
+    let (shop, browser) = (Shop::start(), Browser::start());
+    let client = shop.runner.client();
+    client.prepare(&marked("mail")).queue("bulk").send(&()).expect("it is sent");
+    // The task is an hour old, and the last report of its killed worker 20 s.
+    let now_ms: u64 = shop.server.command(&["TIME"]).list()[0].text().parse::<u64>().expect("seconds") * 1000;
+    let stream = format!("{}:bulk", marked("shop"));
+    shop.server.command(&["DEL", &stream]);
+    let message = r#"{"task_name":"mail","payload":1}"#;
+    shop.server.command(&["XADD", &stream, &format!("{}-0", now_ms - 3_600_000), "payload", message]);
+    let instances = shop.server.command(&["KEYS", "*instances"]);
+    let record = format!("{} 4 web-1\t{stream}", now_ms - 20_000);
+    shop.server.command(&["HSET", instances.list()[0].text(), "killed", &record]);
+
+    browser.open(&shop.dashboard.link("")).shows(&["bulk has no workers"]);
+    let age = browser.eval("document.querySelector('.problems .critical .word').innerText");
+    assert!(age.as_str().is_some_and(|age| age.starts_with("for ") && !age.contains('h')), "{age}");
+}
+
+#[test]
+fn the_latest_and_the_most_frequent_error_of_a_problem_are_told_apart() {
+    let (shop, browser) = (Shop::start(), Browser::start());
+    for (count, error) in (1..).zip(["timeout", "timeout", "refused"]) {
+        shop.dispatch("mail", error);
+        shop.wait_until(|stats| stats.dead_letters == count);
+    }
+    browser.open(&shop.dashboard.link("")).shows(&[&format!("Latest error: {}", marked("refused"))]);
+    let quoted = browser.eval("[...document.querySelectorAll('.problems p code')].map((it) => it.innerText)");
+    assert!(
+        quoted
+            .as_array()
+            .expect("a list")
+            .iter()
+            .any(|it| it.as_str().is_some_and(|it| it.starts_with("timeout")))
+    );
 }

@@ -28,7 +28,7 @@ fn every_page_shows_markup_as_text_and_fits_a_desktop_and_a_phone() {
             json!({"features": [{"name": "prefers-color-scheme", "value": scheme}]}),
         );
         browser
-            .open(&shop.dashboard.url)
+            .open(&shop.dashboard.link(""))
             .shows(&[&format!("Queue {name} has new dead letters"), &marked("mail")]);
         browser.click(&name).shows(&[
             &marked("host"),

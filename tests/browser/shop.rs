@@ -20,7 +20,7 @@ pub(crate) struct Shop {
     pub(crate) dashboard: Dashboard,
     is_repaired: Arc<AtomicBool>,
     succeeded: Receiver<String>,
-    _server: Server,
+    pub(crate) server: Server,
 }
 
 impl Shop {
@@ -56,7 +56,7 @@ impl Shop {
         let runner = extend(builder).start().expect("it starts");
         let dashboard = Dashboard::start(&server.url(), password, args);
         eventually(CAP, || runner.client().schedules().expect("schedules").pop().ok_or("no schedule"));
-        let shop = Self { runner, dashboard, is_repaired, succeeded, _server: server };
+        let shop = Self { runner, dashboard, is_repaired, succeeded, server };
         shop.wait_until(|stats| stats.leader.is_some() && stats.queue_workers > 0);
         shop
     }
@@ -64,7 +64,7 @@ impl Shop {
     pub(crate) fn queue_url(&self) -> String {
         let mut query = form_urlencoded::Serializer::new(String::new());
         query.append_pair("group", &marked("shop")).append_pair("queue", &marked("orders"));
-        format!("{}queue?{}", self.dashboard.url, query.finish())
+        self.dashboard.link(&format!("queue?{}", query.finish()))
     }
 
     /// Returns the task's id.

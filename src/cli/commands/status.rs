@@ -7,7 +7,9 @@ use crate::base::millis;
 use crate::base::text::{prefix_hint, shell_option, span, with_prefix_flag};
 use crate::cli::args::StatusOptions;
 use crate::cli::output::crontab::{CrontabView, machine_state};
-use crate::cli::output::group_status::{outcome, standby_count, status_json, timestamp, until_due};
+use crate::cli::output::group_status::{
+    may_be_service, outcome, standby_count, status_json, timestamp, until_due,
+};
 use crate::cli::output::{CliError, Format, Layout, print_all, report};
 use crate::election::{GroupKind, RedisStore, inspect_shards, instance_name, keys};
 use crate::jobs::crontab::read_crontab;
@@ -209,16 +211,6 @@ fn holder_text(status: &GroupStatus, value: &str) -> String {
     } else {
         value.to_owned()
     }
-}
-
-/// A service runs until it is stopped, so it needs no success.
-fn may_be_service(status: &GroupStatus) -> bool {
-    let has_schedule = status.schedule.is_some() || status.next_due.is_some();
-    let is_open_ended = status
-        .last_run
-        .as_ref()
-        .is_some_and(|run| run.due.is_none() && !run.has_failed() && run.outcome != RunOutcome::Abandoned);
-    !has_schedule && is_open_ended && status.last_success.is_none()
 }
 
 fn is_crontab(store: &RedisStore, status: &GroupStatus) -> bool {

@@ -164,7 +164,9 @@ impl Access {
     }
 
     pub(crate) fn sign_out(&self, request: &Request) {
-        session_ids(request).for_each(|id| self.sessions.remove(id));
+        for id in session_ids(request) {
+            self.sessions.take(id);
+        }
     }
 }
 

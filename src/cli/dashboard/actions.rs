@@ -2,9 +2,8 @@
 
 mod confirmation;
 
-use crate::election::{inspect, resign};
-use crate::jobs::{JobControl, control_job};
-use crate::records::{RunOutcome, group_status};
+use crate::election::resign_term;
+use crate::jobs::{JobControl, abort_run, control_job};
 use crate::runner::{Cancellation, Client, DeadLetterFilter, Error, TaskState};
 
 pub(crate) use self::confirmation::Confirmation;
@@ -14,7 +13,7 @@ use super::pages::Notice;
 use super::search::Searches;
 use super::source::Source;
 use super::text::counted;
-use crate::base::unix_us;
+use crate::base::from_unix_us;
 use crate::cli::output::group_status::control_outcome;
 use crate::election::instance_name;
 
@@ -82,26 +81,24 @@ impl Action {
         Ok(match self {
             Self::Requeue => {
                 let requeued = client()?.requeue(&dead_letter_filter(link)?)?;
-                let text = format!("Requeued {}.", counted(requeued.tasks, "dead letter"));
+                let notice = Notice::count("Requeued", requeued.tasks, "dead letter");
                 let reasons = [
                     (requeued.duplicates.len(), "whose unique key another task holds"),
                     (requeued.superseded.len(), "whose coalescing key has had a newer success"),
                 ];
                 let kept = reasons.iter().filter(|(count, _)| *count > 0);
                 let kept = String::from_iter(kept.map(|(count, why)| format!(" Kept {count} {why}.")));
-                if kept.is_empty() { Notice::done(text) } else { Notice::warning(text + &kept) }
+                if kept.is_empty() { notice } else { Notice::warning(notice.text + &kept) }
             }
             Self::Delete => {
                 let deleted = client()?.delete_dead_letters(&dead_letter_filter(link)?)?;
-                Notice::done(format!("Deleted {}.", counted(deleted, "dead letter")))
+                Notice::count("Deleted", deleted, "dead letter")
             }
             Self::Retry => match client()?.retry_task(link.require("id")?)? {
                 true => Notice::done("Retrying 1 task."),
                 false => Notice::warning("The task is no longer waiting for a retry."),
             },
-            Self::RetryAll => {
-                Notice::done(format!("Retrying {}.", counted(client()?.retry_now(link.get("task"))?, "task")))
-            }
+            Self::RetryAll => Notice::count("Retrying", client()?.retry_now(link.get("task"))?, "task"),
             Self::Cancel => match client()?.cancel(link.require("id")?)? {
                 Cancellation::Removed => Notice::done("Cancelled the task."),
                 Cancellation::Requested => {
@@ -111,12 +108,12 @@ impl Action {
             },
             Self::RetryMatches => {
                 let retried = for_each(self.matches(searches, link)?.0, |client, id| client.retry_task(id))?;
-                Notice::done(format!("Retrying {}.", counted(retried, "task")))
+                Notice::count("Retrying", retried, "task")
             }
             Self::CancelMatches => {
                 let cancel = |client: &Client, id: &str| Ok(client.cancel(id)? != Cancellation::NotFound);
                 let cancelled = for_each(self.matches(searches, link)?.0, cancel)?;
-                Notice::done(format!("Cancelled {}.", counted(cancelled, "task")))
+                Notice::count("Cancelled", cancelled, "task")
             }
             Self::Purge => purge_confirmed_tasks(source, link)?,
             Self::Pause => {
@@ -140,11 +137,7 @@ impl Action {
                 Notice::done("Resumed the schedule.")
             }
             Self::Resign => resign_confirmed_leader(source, link)?,
-            Self::Job(JobControl::Abort)
-                if link.get("run").is_some() && link.get("run") != current_run(source, link)?.as_deref() =>
-            {
-                Notice::warning("That run has already ended, so nothing was changed.")
-            }
+            Self::Job(JobControl::Abort) => abort_confirmed_run(source, link)?,
             Self::Job(control) => {
                 let has_changed = control_job(source.store(), link.require("group")?, control)?;
                 let text = super::text::capitalized(control_outcome(control, has_changed)) + ".";
@@ -160,7 +153,7 @@ impl Action {
                 .is_finished()
                 .then(|| (search.selection(self == Self::RetryMatches), search.is_selection_partial()))
         });
-        found.flatten().ok_or_else(|| PageError::not_found("This search has expired", "Search again."))
+        found.ok_or_else(|| PageError::not_found("This search has expired", "Search again."))
     }
 }
 
@@ -168,9 +161,9 @@ impl Action {
 fn for_each(
     tasks: Vec<(Client, String)>,
     action: impl Fn(&Client, &str) -> Result<bool, Error>,
-) -> Result<usize, PageError> {
+) -> Result<u64, PageError> {
     tasks.iter().try_fold(0, |done, (client, id)| {
-        action(client, id).map(|is_found| done + usize::from(is_found)).map_err(|error| {
+        action(client, id).map(|is_found| done + u64::from(is_found)).map_err(|error| {
             let error = PageError::from(error);
             PageError { detail: format!("{} (after {})", error.detail, counted(done, "task")), ..error }
         })
@@ -203,22 +196,22 @@ fn purge_confirmed_tasks(source: &Source, link: &Link) -> Result<Notice, PageErr
 }
 
 fn resign_confirmed_leader(source: &Source, link: &Link) -> Result<Notice, PageError> {
-    let (group, confirmed) = (link.require("group")?, link.require("leader")?);
-    if inspect(source.store(), group)?.leader.is_some_and(|leader| leader.id == confirmed)
-        && let Some(leader) = resign(source.store(), group)?
-    {
-        return Ok(Notice::done(format!(
-            "Asked {} to resign at its next renewal.",
-            instance_name(&leader.id)
-        )));
-    }
-    Ok(Notice::warning("That instance no longer leads, so nothing was changed."))
+    let token = link.require("token")?.parse().map_err(PageError::invalid)?;
+    Ok(match resign_term(source.store(), link.require("group")?, token)? {
+        Some(leader) => {
+            Notice::done(format!("Asked {} to resign at its next renewal.", instance_name(&leader.id)))
+        }
+        None => Notice::warning("That term has already ended, so nothing was changed."),
+    })
 }
 
-/// Identifies a job's run in progress by its start.
-fn current_run(source: &Source, link: &Link) -> Result<Option<String>, PageError> {
-    let run = group_status(source.store(), link.require("group")?)?.last_run;
-    Ok(run.filter(|run| run.outcome == RunOutcome::Running).map(|run| unix_us(run.started_at).to_string()))
+fn abort_confirmed_run(source: &Source, link: &Link) -> Result<Notice, PageError> {
+    let started_at = link.require("run")?.parse().ok().and_then(from_unix_us);
+    let started_at = started_at.ok_or_else(|| PageError::invalid("The parameter “run” is no time."))?;
+    Ok(match abort_run(source.store(), link.require("group")?, started_at)? {
+        true => Notice::done("Asked the run to stop."),
+        false => Notice::warning("That run has already ended, so nothing was changed."),
+    })
 }
 
 /// Selects one dead letter, or the matching ones up to the newest that the confirmation counted.

@@ -12,12 +12,15 @@ pub(crate) mod shards;
 pub(crate) mod task;
 pub(crate) mod tasks;
 
+use std::time::SystemTime;
+
 use askama::Template;
 
 use super::access::Visitor;
 use super::error::PageError;
 use super::link::Link;
 use super::problems::Tone;
+use super::text;
 use crate::cli::http::Response;
 
 pub(crate) type PageResult = Result<Response, PageError>;
@@ -28,14 +31,16 @@ pub(crate) struct Frame {
     pub(crate) here: Link,
     pub(crate) server_name: String,
     pub(crate) notice: Option<Notice>,
-    /// Lets a redirect pass the notice on.
-    pub(crate) notice_key: Option<String>,
     /// Differs for each page that is sent, so that a form which is submitted twice acts once.
     pub(crate) form_token: String,
     pub(crate) hides_payloads: bool,
 }
 
 impl Frame {
+    fn time(&self) -> String {
+        text::date_and_time(SystemTime::now())
+    }
+
     /// The link of an action that returns to this page, if it is a list.
     fn returning(&self, action: &Link) -> Link {
         action.with_some("back", self.here.is_list().then(|| self.here.without("search")))
@@ -58,11 +63,14 @@ impl Notice {
         Self { tone: Tone::Warning, text: text.into() }
     }
 
+    /// For example `Deleted 3 tasks.` An action that has found nothing to do is no success.
+    pub(crate) fn count(verb: &str, count: u64, noun: &str) -> Self {
+        let text = format!("{verb} {}.", text::counted(count, noun));
+        if count == 0 { Self::warning(text) } else { Self::done(text) }
+    }
+
     pub(crate) fn failure(error: &PageError) -> Self {
-        Self {
-            tone: Tone::Critical,
-            text: format!("The action did not complete. {}: {}", error.title, error.detail),
-        }
+        Self { tone: Tone::Critical, text: format!("The action did not complete: {}", error.detail) }
     }
 }
 

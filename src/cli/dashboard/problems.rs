@@ -20,6 +20,8 @@ pub(crate) enum Tone {
 
 pub(crate) struct ProblemRow {
     pub(crate) problem: Problem,
+    /// An error other than the latest, which ends the cause.
+    pub(crate) frequent_error: Option<String>,
     pub(crate) tone: Tone,
     /// One or two words, for a badge.
     pub(crate) label: String,
@@ -40,13 +42,12 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
                 .iter_mut()
                 .for_each(|error| error.truncate(error.find(": ").unwrap_or(error.len())));
         }
-        if let Some(words) = problem.cause.find(BEFORE_ERROR) {
-            let mut error = problem.cause.split_off(words + BEFORE_ERROR.len());
-            source.hide_quoted_payload(Some(&mut error));
-            problem.cause += &error;
-        }
+        let words = problem.cause.find(BEFORE_ERROR);
+        let mut frequent_error = words.map(|words| problem.cause.split_off(words + BEFORE_ERROR.len()));
+        source.hide_quoted_payload(frequent_error.as_mut());
         let (tone, label) = badge(&problem);
         ProblemRow {
+            frequent_error,
             tone,
             label,
             when: problem.since.map(|since| format!("for {}", text::span(since, now))),

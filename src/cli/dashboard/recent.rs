@@ -36,8 +36,12 @@ impl<T: Clone> Recent<T> {
         key
     }
 
-    pub(crate) fn remove(&self, key: &str) {
-        self.live().retain(|(stored, ..)| stored != key);
+    /// Returns the entry to one caller only.
+    pub(crate) fn take(&self, key: &str) -> Option<T> {
+        let mut entries = self.live();
+        let value = entries.iter().rfind(|(stored, ..)| stored == key).map(|(.., value)| value.clone());
+        entries.retain(|(stored, ..)| stored != key);
+        value
     }
 
     pub(crate) fn is_full(&self) -> bool {

@@ -82,12 +82,14 @@ impl Site {
             return Reply::Now(Response::new("200 OK", content_type, *body));
         }
         let link = Link::parse(page, request.query.as_bytes());
-        let notice = link.get("notice").and_then(|key| self.notices.get(key));
+        let visitor = self.access.visitor(request);
+        // It is shown once, since it may no longer be true after a reload.
+        let key = link.get("notice").filter(|_| visitor.may_read && page != "ping");
+        let notice = key.and_then(|key| self.notices.take(key));
         let frame = Frame {
-            visitor: self.access.visitor(request),
+            visitor,
             here: link.without("notice"),
             notice,
-            notice_key: link.get("notice").map(str::to_owned),
             form_token: random_token(),
             hides_payloads: self.source.hides_payloads,
             server_name: self.server_name.clone(),
@@ -246,6 +248,7 @@ fn show(source: &Source, searches: &Searches, frame: &Frame) -> PageResult {
         "search" => pages::search::show(source, searches, frame),
         "task" => pages::task::show(source, frame),
         "dead" => pages::dead::show(source, frame),
+        "ping" => source.ping(frame.here.get("group")).map(|()| Response::text("200 OK", "ok")),
         _ => Err(PageError::not_found("No such page", "Check the address.")),
     }
 }

@@ -1,4 +1,6 @@
 //! A search across queues and states, which each request for its page carries on for a moment.
+//!
+//! A finished search is never shown again. It is kept only for the actions on its matches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -6,11 +8,11 @@ use std::time::{Duration, SystemTime};
 
 use super::error::PageError;
 use super::link::Link;
-use super::recent::Recent;
+use super::recent::{Recent, random_token};
 use super::source::{Source, count, knows_task};
 use super::text;
 use crate::base::{Instant, locked};
-use crate::cli::search::SearchText;
+use crate::cli::search::{Hit, SearchText};
 use crate::records::group_status;
 use crate::runner::{Client, TaskInfo, TaskQuery, TaskState};
 
@@ -18,6 +20,8 @@ use crate::runner::{Client, TaskInfo, TaskQuery, TaskState};
 const MAX_SHOWN: usize = 50;
 /// How many matches one action can retry or cancel.
 const MAX_SELECTED: usize = 10_000;
+/// How many searches are kept. The largest takes about 1.5 MB.
+const MAX_KEPT: usize = 64;
 const MAX_CAUSES: usize = 200;
 /// How many tasks one step reads.
 const STEP: u32 = 500;
@@ -33,6 +37,8 @@ const STATES: [TaskState; 7] = {
 pub(crate) struct Searches(Recent<Arc<Mutex<Search>>>);
 
 pub(crate) struct Search {
+    token: String,
+    pub(crate) began: Instant,
     /// The parameters that it was started with.
     filter: [Option<String>; 6],
     text: Option<SearchText>,
@@ -49,8 +55,8 @@ pub(crate) struct Search {
     pub(crate) total: u64,
     pub(crate) examined: u64,
     pub(crate) matched: u64,
-    /// The first matches, each with a link to its queue.
-    pub(crate) shown: Vec<(Link, TaskInfo)>,
+    /// The first matches.
+    pub(crate) shown: Vec<MatchRow>,
     /// The queue, id and state of the first matches that have yet to end.
     selected: BTreeSet<(usize, String, &'static str)>,
     /// How many matches have each task name and error pattern.
@@ -59,22 +65,31 @@ pub(crate) struct Search {
     pub(crate) gaps: Vec<String>,
 }
 
+pub(crate) struct MatchRow {
+    pub(crate) queue: Link,
+    pub(crate) task: TaskInfo,
+    /// Where the text was found, unless the row shows that anyway.
+    pub(crate) hit: Option<Hit>,
+}
+
 impl Searches {
     pub(crate) fn new() -> Self {
-        Self(Recent::new(8, Duration::from_secs(30 * 60)))
+        Self(Recent::new(MAX_KEPT, Duration::from_secs(30 * 60)))
     }
 
-    /// Returns its token.
-    pub(crate) fn add(&self, search: Search) -> String {
-        self.0.add(Arc::new(Mutex::new(search)))
+    /// Keeps a search if it has more to read, or matches to act on.
+    pub(crate) fn keep(&self, search: Search) {
+        if !search.is_finished() || !search.selected.is_empty() {
+            self.0.insert(&search.token.clone(), Arc::new(Mutex::new(search)));
+        }
     }
 
     /// Runs `body` on the search that a link names, unless that has expired. Other requests for it wait meanwhile.
-    pub(crate) fn with<T>(&self, link: &Link, body: impl FnOnce(&mut Search) -> T) -> Option<T> {
+    pub(crate) fn with<T>(&self, link: &Link, body: impl FnOnce(&mut Search) -> Option<T>) -> Option<T> {
         let search = self.0.get(link.get("search")?)?;
         let mut search = locked(&search);
         // Somebody may have edited the address.
-        (search.filter == filter_of(link)).then(|| body(&mut search))
+        if search.filter == filter_of(link) { body(&mut search) } else { None }
     }
 }
 
@@ -92,6 +107,8 @@ impl Search {
             None => source.monitor.group_keys()?.read(source.store())?,
         };
         let mut search = Self {
+            token: random_token(),
+            began: Instant::now(),
             filter: filter_of(link),
             text: given("q").map(SearchText::new),
             task: link.get("task").map(str::to_owned),
@@ -132,7 +149,15 @@ impl Search {
                 }
             }
         }
+        if !search.gaps.is_empty() {
+            source.ping(None)?;
+        }
         Ok(search)
+    }
+
+    /// The same link, for this very search.
+    pub(crate) fn name_in(&self, link: &Link) -> Link {
+        link.with("search", &self.token)
     }
 
     /// The page of the only task with this id, which may have ended. It is quicker than a scan.
@@ -153,8 +178,9 @@ impl Search {
         self.sections.is_empty()
     }
 
-    /// Reads on until the end, or until a step ends after `limit`. A queue that cannot be read becomes a gap.
-    pub(crate) fn advance(&mut self, source: &Source, limit: Duration) {
+    /// Reads on until the end, or until a step ends after `limit`. A queue that cannot be read becomes a gap. But
+    /// if Redis is unavailable, this fails, and the next call goes on from the same place.
+    pub(crate) fn advance(&mut self, source: &Source, limit: Duration) -> Result<(), PageError> {
         let deadline = Instant::now() + limit;
         while let Some(&(queue, state)) = self.sections.front().filter(|_| Instant::now() < deadline) {
             let query = self.cursor.iter().fold(TaskQuery::new(state).limit(STEP), TaskQuery::after);
@@ -165,6 +191,7 @@ impl Search {
                     page.next
                 }
                 Err(error) => {
+                    source.ping(None)?;
                     self.gaps.push(error.detail);
                     self.sections.retain(|(other, _)| *other != queue);
                     self.cursor = None;
@@ -175,6 +202,7 @@ impl Search {
                 self.sections.pop_front();
             }
         }
+        Ok(())
     }
 
     fn examine(&mut self, queue: usize, mut task: TaskInfo) {
@@ -195,13 +223,14 @@ impl Search {
             self.selected.insert((queue, task.id.clone(), task.state.as_str()));
         }
         if self.shown.len() < MAX_SHOWN {
+            let hit = self.text.as_ref().filter(|text| !is_in_row(text, &task)).and_then(|it| it.find(&task));
             // Only their start is shown.
             for text in [&mut task.payload, &mut task.error, &mut task.task].into_iter().flatten() {
                 *text = text::excerpt(text, 1000);
             }
             task.headers.clear();
             let (group, client) = &self.queues[queue];
-            self.shown.push((Link::queue(group, client.queue_name()), task));
+            self.shown.push(MatchRow { queue: Link::queue(group, client.queue_name()), task, hit });
         }
     }
 
@@ -218,6 +247,17 @@ impl Search {
     pub(crate) fn is_selection_partial(&self) -> bool {
         self.selected.len() == MAX_SELECTED
     }
+}
+
+/// Whether the text is in what a list shows of the task.
+fn is_in_row(wanted: &SearchText, task: &TaskInfo) -> bool {
+    let cells = [
+        Some(task.id.clone()),
+        Some(text::task_name(task.task.as_deref())),
+        task.payload.as_deref().map(text::payload),
+        task.error.as_deref().map(text::cause),
+    ];
+    cells.iter().flatten().any(|cell| wanted.is_in_text(cell))
 }
 
 fn filter_of(link: &Link) -> [Option<String>; 6] {

@@ -62,6 +62,19 @@ impl Source {
         self.monitor.client(group).and_then(|client| client.for_queue(queue)).map_err(PageError::invalid)
     }
 
+    /// Fails if Redis is unavailable. On a cluster, that means the node of this group, or else all nodes.
+    pub(crate) fn ping(&self, group: Option<&str>) -> Result<(), PageError> {
+        let mut answer = group_status(self.store(), group.unwrap_or("taskrunner")).map(drop);
+        if answer.is_err() && group.is_none() {
+            answer = self.monitor.groups().map(drop);
+        }
+        match answer.map_err(PageError::from) {
+            Err(error) if error.is_outage() => Err(error),
+            // A refusal is an answer too.
+            _ => Ok(()),
+        }
+    }
+
     /// Reads the queue that a link names.
     pub(crate) fn queue(&self, link: &Link) -> Result<OpenQueue, PageError> {
         let (group, queue) = (link.require("group")?, link.require("queue")?);

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::link::Link;
 use super::problems::{ProblemRow, Tone};
 use super::text;
-use crate::cli::output::group_status::{standby_count, until_due};
+use crate::cli::output::group_status::{may_be_service, standby_count, until_due};
 use crate::election::GroupKind;
 use crate::records::GroupStatus;
 use crate::runner::{GroupSnapshot, Snapshot, Stats};
@@ -84,12 +84,20 @@ pub(crate) fn group_row<'a>(
         link: Link::new(if is_sharded { "shards" } else { "election" })
             .with_some("group", status.name.as_ref()),
         badge: (tone, label.to_owned()),
-        kind: if group.is_crontab() { "crontab" } else { status.kind.map_or("", GroupKind::as_str) },
+        kind: if group.is_crontab() { "crontab" } else { kind(status).map_or("", GroupKind::as_str) },
         holder: shards.or_else(|| status.leader_name().map(str::to_owned)),
         standbys: (!is_sharded && group.crontab_name().is_none() && status.error.is_none())
             .then(|| standby_count(status)),
         next_due: status.next_due.map(|due| until_due(due, status)),
         status,
+    }
+}
+
+/// A service records runs too, but is no job.
+pub(crate) fn kind(status: &GroupStatus) -> Option<GroupKind> {
+    match status.kind {
+        Some(GroupKind::Job) if may_be_service(status) => Some(GroupKind::Election),
+        kind => kind,
     }
 }
 

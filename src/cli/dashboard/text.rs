@@ -1,9 +1,11 @@
 //! Numbers, times and JSON as people read them.
 
 use std::fmt::Display;
+use std::time::SystemTime;
 
 pub(crate) use crate::base::text::{capitalized, duration, excerpt, number, relative, span};
 pub(crate) use crate::cli::output::group_status::timestamp;
+pub(crate) use crate::cli::output::indent::indented;
 pub(crate) use crate::election::instance_name;
 pub(crate) use crate::runner::text::task_name;
 
@@ -13,6 +15,16 @@ const BEFORE_QUOTES: [&str; 2] = [crate::runner::text::UNREADABLE_PAYLOAD, "coul
 /// With thousands separators.
 pub(crate) fn counted(count: impl Display, noun: &str) -> String {
     crate::base::text::counted(number(count), noun)
+}
+
+/// For example `2027-03-28 01:00:00 UTC`.
+pub(crate) fn date_and_time(time: SystemTime) -> String {
+    timestamp(time).replace('T', " ").replace('Z', " UTC")
+}
+
+/// The start of a payload, for a list.
+pub(crate) fn payload(json: &str) -> String {
+    excerpt(json, 140)
 }
 
 /// The start of an error, without the runner's introduction.
@@ -62,34 +74,6 @@ pub(crate) fn server_name(url: &str) -> String {
     format!("{scheme}://{}{database}", rest.rsplit_once('@').map_or(rest, |(_, hosts)| hosts))
 }
 
-/// Indents JSON without parsing it, which would reorder keys and round large numbers.
-pub(crate) fn indented(json: &str) -> String {
-    /// Deeper levels stay on one line, so that nesting cannot multiply the size.
-    const MAX_DEPTH: usize = 6;
-    let (mut text, mut depth, mut previous) = (String::new(), 0, ' ');
-    let (mut in_string, mut is_escaped) = (false, false);
-    for character in json.chars() {
-        if in_string {
-            in_string = is_escaped || character != '"';
-            is_escaped = !is_escaped && character == '\\';
-            text.push(character);
-        } else if !character.is_whitespace() {
-            let (has_opened, closes) = (matches!(previous, '{' | '['), matches!(character, '}' | ']'));
-            let breaks = depth <= MAX_DEPTH && (previous == ',' || has_opened != closes);
-            depth = depth.saturating_sub(closes.into());
-            if breaks {
-                text.extend(["\n", &"  ".repeat(depth)]);
-            } else if previous == ':' {
-                text.push(' ');
-            }
-            text.push(character);
-            depth += usize::from(matches!(character, '{' | '['));
-            (in_string, previous) = (character == '"', character);
-        }
-    }
-    text
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -104,13 +88,5 @@ mod tests {
         ] {
             assert_eq!(server_name(url), name);
         }
-    }
-
-    #[test]
-    fn indenting_changes_only_whitespace_outside_strings() {
-        let expected =
-            "{\n  \"z\": \"a, \\\"{\\\\\",\n  \"a\": [\n    123456789012345678901234,\n    {}\n  ]\n}";
-        assert_eq!(indented(r#"{"z": "a, \"{\\","a":[123456789012345678901234,{ }]}"#), expected);
-        assert!(indented(&"[".repeat(10_000)).len() < 10_100);
     }
 }

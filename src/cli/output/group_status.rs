@@ -96,6 +96,16 @@ pub(crate) fn until_due(due: SystemTime, status: &GroupStatus) -> String {
     }
 }
 
+/// A service runs until it is stopped, so it needs no success.
+pub(crate) fn may_be_service(status: &GroupStatus) -> bool {
+    let has_schedule = status.schedule.is_some() || status.next_due.is_some();
+    let is_open_ended = status
+        .last_run
+        .as_ref()
+        .is_some_and(|run| run.due.is_none() && !run.has_failed() && run.outcome != RunOutcome::Abandoned);
+    !has_schedule && is_open_ended && status.last_success.is_none()
+}
+
 /// What became of an operator's request to a job.
 pub(crate) fn control_outcome(control: JobControl, has_changed: bool) -> &'static str {
     match (control, has_changed) {

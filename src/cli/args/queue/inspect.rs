@@ -66,7 +66,7 @@ pub(crate) struct TaskListOptions {
     #[arg(long, value_name = "NAME")]
     pub(crate) task: Option<String>,
 
-    /// List only tasks whose id, name, payload, headers or error contain this text, in any case
+    /// List only tasks whose id, name, keys, host, payload, headers or error contain this text, in any case
     #[arg(long, value_name = "TEXT")]
     pub(crate) search: Option<String>,
 

@@ -1,14 +1,21 @@
 //! What an action would do, and to how many tasks. It changes nothing.
 
-use super::{Action, current_run, dead_letter_filter, purged_state};
+use std::time::Duration;
+
+use super::{Action, dead_letter_filter, purged_state};
+use crate::base::unix_us;
 use crate::cli::dashboard::error::PageError;
 use crate::cli::dashboard::link::Link;
 use crate::cli::dashboard::problems::Tone;
-use crate::cli::dashboard::search::Searches;
+use crate::cli::dashboard::search::{Search, Searches};
 use crate::cli::dashboard::source::Source;
 use crate::cli::dashboard::text::{counted, number};
 use crate::election::{inspect, instance_name};
 use crate::jobs::JobControl;
+use crate::records::{RunOutcome, group_status};
+
+/// How long it may take to repeat a search that is no longer kept.
+const REPEAT_LIMIT: Duration = Duration::from_secs(15);
 
 pub(crate) struct Confirmation {
     /// The question without its question mark, and the button's label.
@@ -53,7 +60,10 @@ impl Action {
                 "A queued task is deleted, and a running one is asked to stop. This cannot be undone.",
             ),
             Self::RetryMatches | Self::CancelMatches => {
-                let (tasks, is_partial) = self.matches(searches, link)?;
+                if self.matches(searches, link).is_err() {
+                    target = repeat_search(source, searches, link)?;
+                }
+                let (tasks, is_partial) = self.matches(searches, &target)?;
                 let first = if is_partial { "the first " } else { "" };
                 let tasks = format!("{first}{}", counted(tasks.len(), "task"));
                 match self {
@@ -71,7 +81,7 @@ impl Action {
                 let leader = inspect(source.store(), link.require("group")?)?.leader;
                 let leader = leader
                     .ok_or_else(|| PageError::not_found("No leader", "Nobody leads this group now."))?;
-                target = link.with("leader", &leader.id);
+                target = link.with("leader", &leader.id).with("token", leader.token.unwrap_or_default());
                 (
                     format!("Ask {} to resign", instance_name(&leader.id)),
                     "Its leader work or command is stopped, and another instance can take over.",
@@ -79,11 +89,16 @@ impl Action {
             }
             Self::Job(JobControl::Abort) => {
                 let idle = || PageError::not_found("No run to abort", "The job is not running now.");
-                target = link.with("run", current_run(source, link)?.ok_or_else(idle)?);
-                (
-                    "Abort this run".to_owned(),
-                    "The command is stopped. Its run counts as failed, and is not retried.",
-                )
+                let status = group_status(source.store(), link.require("group")?)?;
+                let run =
+                    status.last_run.filter(|run| run.outcome == RunOutcome::Running).ok_or_else(idle)?;
+                target = link.with("run", unix_us(run.started_at));
+                let consequence = if status.job.is_run_requested {
+                    "The command is stopped, and its run counts as failed. Another run has been requested, and starts next."
+                } else {
+                    "The command is stopped. Its run counts as failed, and is not retried."
+                };
+                ("Abort this run".to_owned(), consequence)
             }
             _ => return Err(PageError::invalid("Use the button for this action. Nothing was changed.")),
         };
@@ -91,6 +106,15 @@ impl Action {
             if matches!(self, Self::Requeue | Self::RetryMatches) { Tone::Active } else { Tone::Critical };
         Ok(Confirmation { summary, consequence, tone, target, back: self.origin(link) })
     }
+}
+
+/// Returns the link with the new search.
+fn repeat_search(source: &Source, searches: &Searches, link: &Link) -> Result<Link, PageError> {
+    let mut search = Search::new(source, link)?;
+    search.advance(source, REPEAT_LIMIT)?;
+    let link = search.name_in(link);
+    searches.keep(search);
+    Ok(link)
 }
 
 /// Counts the dead letters that a link selects, and limits the link to them.

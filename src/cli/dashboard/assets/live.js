@@ -1,14 +1,23 @@
-// Keeps the page current. Everything else works without JavaScript.
+// Keeps the page current, or says how old it is and why. Everything else works without JavaScript.
+//
+// Every page asks the dashboard at the same interval, and so notices an outage and a sign-out. One that may not change
+// asks only for `ping`.
 
 const INTERVAL_MS = 5000;
 const SEARCH_PAUSE_MS = 20;
 const TIMEOUT_MS = 35000;
+// The time to read an action's result, before an update removes it. Bad news takes longer.
+const NOTICE_MS = { good: 3000, other: 15000 };
 
-const toggle = document.getElementById("live");
-const offline = document.getElementById("offline");
+const byId = (id) => document.getElementById(id);
+const [toggle, content] = [byId("live"), byId("content")];
 let isPaused = false;
 let isLoading = false;
-let updatedAt = new Date();
+// Why the last request failed.
+let failure = null;
+let title = document.title;
+let readAt = Date.now() - content.dataset.age;
+let noticeAt = Date.now();
 
 // Changes only what differs, which preserves the focus, scroll positions and typed text.
 function patch(old, fresh) {
@@ -26,59 +35,122 @@ function patch(old, fresh) {
   for (const { name, value } of fresh.attributes) {
     if (name !== "open" && old.getAttribute(name) !== value) old.setAttribute(name, value);
   }
-  const [before, after] = [[...old.childNodes], [...fresh.childNodes]];
-  after.forEach((node, index) => (before[index] ? patch(before[index], node) : old.append(node)));
-  before.slice(after.length).forEach((node) => node.remove());
+  patchChildren(old, [...fresh.childNodes]);
+}
+
+// Children with an id are paired by it, and the others by their order.
+function patchChildren(parent, nodes) {
+  for (const child of [...parent.children]) {
+    if (child.id && !nodes.some((node) => node.id === child.id)) child.remove();
+  }
+  const rest = [...parent.childNodes];
+  for (const node of nodes) {
+    const index = node.id ? rest.findIndex((child) => child.id === node.id) : rest[0] && !rest[0].id ? 0 : -1;
+    if (index < 0) {
+      parent.insertBefore(node, rest[0] ?? null);
+    } else {
+      rest.splice(0, index).forEach((child) => child.remove());
+      patch(rest.shift(), node);
+    }
+  }
+  rest.forEach((child) => child.remove());
 }
 
 // Rows must not move under a selection, or while the mouse or the keyboard is on one of their buttons.
-function mayUpdate() {
-  if (isPaused) return false;
+function whyHeld() {
+  if (content.dataset.updates !== "live") return "Reload it to update it.";
+  if (isPaused) return "Updates are paused.";
+  if (!getSelection().isCollapsed) return "Updates are on hold while text is selected.";
   const isAiming = matchMedia("(hover: hover)").matches && document.querySelector(".actions :is(a, button):hover");
-  const isHeld = isAiming || document.querySelector(".actions :focus-visible") || !getSelection().isCollapsed;
-  toggle.textContent = isHeld ? "Updates on hold" : "Live";
-  return !isHeld;
+  if (isAiming || document.querySelector(".actions :focus-visible")) return "Updates are on hold while you are on a button.";
+  return null;
 }
 
 async function refresh() {
-  if (isLoading || document.hidden || !mayUpdate()) return;
+  if (isLoading || document.hidden) return;
   isLoading = true;
-  try {
-    const response = await fetch(location.href, { signal: AbortSignal.timeout(TIMEOUT_MS) });
-    if (response.status === 401) return location.reload();
-    // A search that has expired starts again under a new address.
-    if (response.redirected) history.replaceState(null, "", response.url);
-    const page = new DOMParser().parseFromString(await response.text(), "text/html");
-    const content = page.getElementById("content");
-    if (!content) throw new Error(`unexpected response with status ${response.status}`);
-    if (!mayUpdate()) return;
-    patch(document.getElementById("content"), content);
-    document.title = page.title;
-    // A page that has become final, such as that of a task that has ended, no longer loads this script.
-    if (response.status < 500 && !page.scripts.length) isPaused = toggle.hidden = true;
-    updatedAt = new Date();
-    offline.hidden = true;
-    carryOn();
-  } catch {
-    offline.textContent = `The dashboard is not responding. This page is from ${updatedAt.toLocaleString()}. Retrying…`;
-    offline.hidden = false;
-  } finally {
-    isLoading = false;
+  failure = await load().catch(() => "The dashboard is not responding.");
+  isLoading = false;
+  showState();
+  carryOn();
+}
+
+// Returns why it has failed, or null.
+async function load() {
+  const isHeld = whyHeld();
+  const nextStep = byId("continues")?.dataset.next;
+  const address = isHeld ? `ping${location.search}` : nextStep ?? location.href;
+  const response = await fetch(address, { signal: AbortSignal.timeout(TIMEOUT_MS) });
+  if (response.status === 401) {
+    // Unlike a reload, this never sends a form again.
+    location.replace(location.pathname + location.search);
+    return "You are signed out.";
   }
+  if (isHeld && response.ok) return null;
+
+  const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  if (!page.getElementById("content")) return `The dashboard is not responding (status ${response.status}).`;
+  // The old figures stay, unless the page is an error already.
+  const error = page.getElementById("failure");
+  if (error && (isHeld || !byId("failure"))) return error.dataset.text;
+  if (isHeld || whyHeld()) return null;
+
+  if (response.redirected) history.replaceState(null, "", response.url);
+  patch(content, page.getElementById("content"));
+  replaceNotice(page.getElementById("notice"));
+  title = page.title;
+  readAt = Date.now() - content.dataset.age;
+  return null;
+}
+
+// An action's result describes the page that it came with, so it goes when that does.
+function replaceNotice(fresh) {
+  const old = byId("notice");
+  if (fresh || Date.now() - noticeAt > NOTICE_MS[old?.classList.contains("good") ? "good" : "other"]) old?.remove();
+  if (fresh) {
+    content.before(fresh);
+    noticeAt = Date.now();
+  }
+}
+
+function showState() {
+  const [age, held] = [Date.now() - readAt, whyHeld()];
+  const isSearching = byId("continues") && !held;
+  // A live page has one more interval for the answer to arrive.
+  byId("stale").hidden = !failure && (isSearching || age < (held ? 1 : 2) * INTERVAL_MS);
+  byId("stale").classList.toggle("critical", Boolean(failure));
+  setText(byId("stale-time"), new Date(readAt).toLocaleTimeString());
+  setText(byId("stale-age"), `, ${duration(age)} ago`);
+  setText(byId("stale-why"), failure ?? held ?? "The dashboard has yet to answer.");
+
+  toggle.hidden = content.dataset.updates !== "live";
+  toggle.className = failure ? "critical" : held || !byId("stale").hidden ? "" : "good";
+  setText(toggle, isPaused ? "Updates paused" : failure ? "Retrying" : held ? "Updates on hold" : "Live");
+  document.title = failure ? `Outdated: ${title}` : title;
+}
+
+// A screen reader announces even a text that is replaced by itself.
+function setText(element, text) {
+  if (element.textContent !== text) element.textContent = text;
+}
+
+function duration(ms) {
+  const [seconds, minutes, hours] = [1e3, 6e4, 36e5].map((unit) => Math.floor(ms / unit));
+  return hours ? `${hours}h ${minutes % 60}m` : minutes ? `${minutes}m ${seconds % 60}s` : `${seconds}s`;
 }
 
 // A search reads on with each request.
 function carryOn() {
-  if (document.getElementById("continues")) setTimeout(refresh, SEARCH_PAUSE_MS);
+  if (byId("continues") && !failure && !whyHeld()) setTimeout(refresh, SEARCH_PAUSE_MS);
 }
 
+showState();
 carryOn();
-toggle.hidden = false;
 toggle.addEventListener("click", () => {
   isPaused = !isPaused;
-  toggle.textContent = isPaused ? "Updates paused" : "Live";
-  toggle.classList.toggle("on", !isPaused);
+  showState();
   refresh();
 });
 document.addEventListener("visibilitychange", refresh);
 setInterval(refresh, INTERVAL_MS);
+setInterval(showState, 1000);

@@ -11,7 +11,7 @@ use crate::base::text::span;
 use crate::cli::dashboard::error::PageError;
 use crate::cli::dashboard::problems::{self, ProblemRow, Tone};
 use crate::cli::dashboard::source::Source;
-use crate::cli::dashboard::text;
+use crate::cli::dashboard::{survey, text};
 use crate::cli::http::Response;
 use crate::cli::output::group_status;
 use crate::election::{GroupKind, Reason, instance_name, keys};
@@ -33,6 +33,8 @@ struct ElectionPage<'a> {
     lanes: BTreeMap<&'a str, Vec<&'a TermRow<'a>>>,
     runs: Vec<RunRow<'a>>,
     is_running: bool,
+    /// Whether it has runs that are meant to end.
+    is_job: bool,
     /// A job of a crontab, which has no standbys and cannot resign.
     is_shard: bool,
 }
@@ -74,10 +76,23 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let queues = snapshot.groups.into_iter().flat_map(|group| group.queues.into_keys()).collect();
     let runs = history.runs.iter().map(|run| run_row(run, status.now)).collect();
     let is_running = status.last_run.as_ref().is_some_and(|run| run.outcome == RunOutcome::Running);
+    let is_job = survey::kind(status) == Some(GroupKind::Job);
     let (terms, is_shard) = (&terms[..], keys::is_shard(&status.lease.key));
     Ok(render(
         "200 OK",
-        &ElectionPage { frame, name, status, problems, queues, terms, lanes, runs, is_running, is_shard },
+        &ElectionPage {
+            frame,
+            name,
+            status,
+            problems,
+            queues,
+            terms,
+            lanes,
+            runs,
+            is_running,
+            is_job,
+            is_shard,
+        },
     ))
 }
 

@@ -25,28 +25,34 @@ struct SearchPage<'a> {
     causes: Vec<(&'a str, &'a str, u64)>,
     /// The same search, from the start.
     again: Link,
+    /// This very search, for its next step and its actions.
+    resume: Link,
 }
 
 pub(crate) fn show(source: &Source, searches: &Searches, frame: &Frame) -> PageResult {
-    let page = searches.with(&frame.here, |search| {
-        search.advance(source, SEARCH_LIMIT);
-        let mut causes = Vec::from_iter(
-            search.causes.iter().map(|((task, pattern), count)| (&**task, &**pattern, *count)),
-        );
-        causes.sort_by_key(|(.., count)| Reverse(*count));
-        render("200 OK", &SearchPage { frame, search, causes, again: frame.here.without("search") })
-    });
-    page.map_or_else(|| start(source, searches, frame), Ok)
+    let carry_on = |search: &mut Search| (!search.is_finished()).then(|| step(source, search, frame));
+    if let Some(page) = searches.with(&frame.here, carry_on) {
+        return page;
+    }
+
+    let mut search = Search::new(source, &frame.here)?;
+    let id = frame.here.get("q").filter(|_| frame.notice.is_none());
+    if let Some(task) = id.and_then(|id| search.look_up(id.trim())) {
+        return Ok(Response::redirect(&task.to_string()));
+    }
+    let page = step(source, &mut search, frame)?;
+    searches.keep(search);
+    Ok(page)
 }
 
-fn start(source: &Source, searches: &Searches, frame: &Frame) -> PageResult {
-    let search = Search::new(source, &frame.here)?;
-    let task =
-        frame.here.get("q").filter(|_| frame.notice.is_none()).and_then(|id| search.look_up(id.trim()));
-    let target = task.unwrap_or_else(|| {
-        frame.here.with("search", searches.add(search)).with_some("notice", frame.notice_key.as_ref())
-    });
-    Ok(Response::redirect(&target.to_string()))
+/// Reads on for a moment, and shows what has been found.
+fn step(source: &Source, search: &mut Search, frame: &Frame) -> PageResult {
+    search.advance(source, SEARCH_LIMIT)?;
+    let mut causes =
+        Vec::from_iter(search.causes.iter().map(|((task, pattern), count)| (&**task, &**pattern, *count)));
+    causes.sort_by_key(|(.., count)| Reverse(*count));
+    let (again, resume) = (frame.here.without("search"), search.name_in(&frame.here));
+    Ok(render("200 OK", &SearchPage { frame, search, causes, again, resume }))
 }
 
 impl SearchPage<'_> {

@@ -18,9 +18,11 @@ fn a_job_can_be_paused_run_aborted_and_resumed() {
         let query = format!("?group={}", job.group.replace('/', "%2F"));
         let press = |action: &str| {
             let page = dashboard.shows(&format!("/election{query}"), &[action]);
-            let asks = action == "abort-job";
-            let form = if asks { dashboard.get(&format!("/{action}{query}")) } else { page }.form();
-            let answer = dashboard.send(&format!("POST /{action}{query}"), &[], &form);
+            if action == "abort-job" {
+                dashboard.confirm(&dashboard.get(&format!("/{action}{query}")));
+                return;
+            }
+            let answer = dashboard.send(&format!("POST /{action}{query}"), &[], &page.form());
             assert!(answer.status < 400, "{answer:?}");
         };
         press("pause-job");

@@ -81,8 +81,7 @@ fn hidden_payloads_are_on_no_page_and_in_no_search() {
         let dashboard = Dashboard::start(&server.url(), None, &[&["--allow-changes"], flag].concat());
         // A search can meet a task twice, or miss it, while it moves to its next retry.
         eventually(CAP, || {
-            let page =
-                dashboard.shows(dashboard.get("/search?q=secret").between("Location: .", '\r'), &["Found "]);
+            let page = dashboard.shows("/search?q=secret", &["Found "]);
             let found = page.between("Found ", ' ').to_owned();
             if found == matches { Ok(()) } else { Err(found) }
         });
@@ -102,11 +101,10 @@ fn a_search_whose_address_is_edited_starts_again() {
     let server = Server::start();
     let _runner = fill(&server);
     let dashboard = Dashboard::start(&server.url(), None, &["--allow-changes"]);
-    let address = dashboard.get("/search?q=hold").between("Location: .", '\r').to_owned();
-    dashboard.shows(&address, &["Found 2 "]);
-    let edited = address.replace("q=hold", "q=typo");
-    assert_eq!(dashboard.get(&edited).status, 303);
-    assert_eq!(dashboard.get(&edited.replace("/search?", "/cancel-matches?")).status, 404);
+    let page = dashboard.shows("/search?q=hold", &["Found 2 "]);
+    let address = format!("/cancel-matches?{}", page.between("./cancel-matches?", '"').replace("&#38;", "&"));
+    dashboard.shows(&address, &["Cancel 2 tasks?"]);
+    dashboard.shows(&address.replace("&q=hold", "&q=typo"), &["Cancel 1 task?"]);
 }
 
 #[test]
