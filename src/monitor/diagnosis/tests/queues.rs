@@ -8,6 +8,7 @@ use crate::base::unix_ms;
 use crate::election::GroupKind;
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::records::FailedTerms;
+use crate::runner::ProblemKind;
 use crate::runner::model::{
     BatchInfo, DeadLetter, ErrorCounts, HistoryPoint, Holder, IdleBatch, LimitInfo, Line, LongRun,
     NewDeadLetters, Outage, QueueDetails, QueueHistory, QueueSnapshot, RunReport, ScheduleInfo, Stats,

@@ -132,7 +132,7 @@ fn young_tasks_without_a_handler_do_not_hide_an_old_one_of_another_name() {
     shop.add_old_task(1, "typo", "1");
     assert!(shop.client.dispatch_many("export", 0..10).iter().all(Result::is_ok));
     let _runner = shop.instance().task("mail", succeed).start().expect("it starts");
-    shop.wait_until(|stats| stats.unhandled == 11);
+    shop.wait_until(|stats| stats.unhandled == 11 && stats.leader.is_some());
 
     let causes = Vec::from_iter(shop.diagnosis().into_iter().map(|it| it.cause));
     assert_eq!(causes, ["No instance can run tasks such as typo."]);
