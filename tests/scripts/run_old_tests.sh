@@ -65,6 +65,9 @@ unpack_release() {
     # Its harness looks for the command line where Cargo no longer puts it.
     sed -i 's|test.parent().*with_file_name("taskrunner")|env::var_os("CARGO_BIN_EXE_taskrunner").unwrap().into()|' \
         "$package/release/tests/harness/src/command_line.rs"
+    # Its requests carry no secret, so it takes the changelog's step for scripts that read the dashboard.
+    sed -i 's|^ *command.args(args).env_remove(PASSWORD_VARIABLE)|if password.is_none() \&\& !args.contains(\&"--password-file") { command.arg("--no-auth"); }\n&|' \
+        "$package/release/tests/harness/src/dashboard.rs"
     for path in $(listed skip); do leave_out "$path"; done
     listed skip >"$package/left-out"
 }
