@@ -25,9 +25,12 @@ impl Variables {
     }
 
     /// The variable that names the directory of a job on this line, and its value.
+    ///
+    /// `.` is the line that moves no job, so it leaves `HOME` its effect.
     pub(super) fn directory(&self, line: usize) -> Option<(&'static str, &str)> {
-        let value = |name| self.get(name, line).filter(|value| !value.is_empty());
-        [DIRECTORY, "HOME"].into_iter().find_map(|name| Some((name, value(name)?)))
+        let named = |name| Some((name, self.get(name, line).filter(|value| !value.is_empty())?));
+        let own = named(DIRECTORY);
+        own.filter(|(_, value)| *value != ".").or_else(|| named("HOME")).or(own)
     }
 
     /// The variables that are set on this line, sorted by name.

@@ -101,7 +101,7 @@ fn a_crontab_needs_a_directory_unless_it_starts_in_the_home_directory() {
     let (like_cron, unchanged) = (format!("HOME={}", home.display()), "TASKRUNNER_DIRECTORY=.");
     assert_has(&refused(cron()), &["crontab:2: ", &like_cron, unchanged]);
 
-    let lines = [&like_cron, &job("home"), unchanged, &job("kept"), "TASKRUNNER_DIRECTORY=/usr", &job("usr")];
+    let lines = [unchanged, &job("kept"), &like_cron, &job("home"), "TASKRUNNER_DIRECTORY=/usr", &job("usr")];
     fleet.write("crontab", &lines.join("\n"));
     let machine = Process::capture(&mut cron());
     for (name, directory) in [("home", &*home), ("kept", &start), ("usr", "/usr".as_ref())] {
