@@ -127,7 +127,7 @@ fn on_a_cluster_a_unique_task_that_fails_before_it_hears_of_its_cancellation_rel
     let _runner = shop.instance().task(&task, move |_: &Context, ()| ends.recv_timeout(CAP)).start()?;
     let id = task.dispatch(&shop.client, &())?;
     shop.wait_for_payloads("queue", TaskState::Running, &["null"]);
-    shop.server.command(&["ZADD", "{shop:queue}:cancelled:shop", "1", &id]);
+    shop.server.command(&["ZADD", "{shop:queue}:cancelled:shop", "1e15", &id]);
     drop(end);
     shop.wait_for_count("EXISTS", "taskrunner:unique:late", 0);
     shop.wait_for_count("EXISTS", "{shop:queue}:ended-locks:shop", 0);

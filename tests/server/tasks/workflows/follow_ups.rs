@@ -51,7 +51,7 @@ fn a_run_that_was_taken_over_or_cancelled_has_no_follow_ups() -> TaskResult {
     gate.hold(|| shop.take_over(&id));
     let id = step().dispatch(&shop.client, "cancelled")?;
     // Without a notification, so that only the script can know.
-    gate.hold(|| _ = shop.server.command(&["ZADD", "shop:queue:cancelled:shop", "1", &id]));
+    gate.hold(|| _ = shop.server.command(&["ZADD", "shop:queue:cancelled:shop", "1e15", &id]));
     runner.stop(CAP)?;
     shop.wait_for_payloads("queue", TaskState::Running, &[r#""taken over""#]);
     assert_eq!(
