@@ -118,6 +118,12 @@ impl SharedCalls<'_> {
     fn wait_and_receive(&mut self) {
         let Some(position) = self.first_to_answer() else { return };
         let Exchange { members, route, server, joined, pending, sent } = self.in_flight.swap_remove(position);
+        // A call whose node was unknown may have opened a second socket to this one, of which only the last is kept.
+        if server.is_some()
+            && self.connection.is_connected(&Route { node: server.clone(), ..Route::default() })
+        {
+            self.socket_replaced(server.as_ref());
+        }
         let pipeline = Pipeline { request: &joined, pending: &pending, wait: None };
         let mut joint_attempt = self.connection.receive(sent, &route, pipeline, self.deadline);
         if joint_attempt.has_new_user {

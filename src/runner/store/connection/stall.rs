@@ -22,24 +22,24 @@ pub(super) struct Stall(Mutex<Observed>);
 #[derive(Debug, Default)]
 struct Observed {
     until: Option<Instant>,
-    /// How long the last successful call took.
-    ordinary_call: Duration,
+    /// How long the last two successful calls took. One of them may have been a long script.
+    successes: [Duration; 2],
 }
 
 impl Stall {
     /// The time that a call with this limit gets now.
     pub(super) fn limit(&self, limit: Duration, now: Instant) -> Duration {
         let observed = locked(&self.0);
+        let ordinary_call = observed.successes[0].min(observed.successes[1]);
         match observed.until {
-            Some(until) if now < until => {
-                (observed.ordinary_call * ORDINARY_CALLS).clamp(limit / PART, limit)
-            }
+            Some(until) if now < until => (ordinary_call * ORDINARY_CALLS).clamp(limit / PART, limit),
             _ => limit,
         }
     }
 
     pub(super) fn note_success(&self, took: Duration) {
-        locked(&self.0).ordinary_call = took;
+        let successes = &mut locked(&self.0).successes;
+        *successes = [took, successes[0]];
     }
 
     /// Notes that a call has just failed after this long.
@@ -62,6 +62,7 @@ mod tests {
         let limit_after = |ordinary_ms| {
             let (stall, now) = (Stall::default(), Instant::now());
             stall.note_success(Duration::from_millis(ordinary_ms));
+            stall.note_success(LIMIT);
             stall.note_failure(LIMIT, LIMIT, now);
             stall.limit(LIMIT, now).as_millis()
         };

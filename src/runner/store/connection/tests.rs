@@ -19,7 +19,8 @@ const UNKNOWN_ON_SECOND: &str = "{d}";
 
 /// Two nodes, and a connection that knows which of them has each tag.
 fn two_nodes() -> ([Server; 2], BoundedConnection) {
-    let nodes = [(); 2].map(|()| Server::with(&["--cluster-enabled", "yes"]));
+    let nodes =
+        [(); 2].map(|()| Server::with(&["--cluster-enabled", "yes", "--cluster-node-timeout", "600000"]));
     cluster::join(&nodes.each_ref().map(|node| (node, node.port())));
     let redis = RedisStore::open(&nodes[0].cluster_url()).expect("a good URL");
     let store = QueueStore::new(redis, "g", &Queue::default()).expect("good names");
