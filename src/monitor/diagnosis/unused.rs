@@ -34,7 +34,13 @@ impl Snapshot {
         }
         let forget = with_prefix_flag(&GroupAction::Forget.command(name), group.status.lease_prefix());
         // Beside another program, "it" would seem to mean that one.
-        let subject = if group.status.has_foreign_holder() { "the group's instances are" } else { "it is" };
+        let subject = if group.status.has_foreign_holder() {
+            "the group's instances are"
+        } else if name != group.name() {
+            "its whole crontab is"
+        } else {
+            "it is"
+        };
         let offer =
             format!("If {subject} gone for good, run {forget} to delete its history, schedules and pauses.");
         if problem.command.is_some() {
