@@ -47,6 +47,10 @@ fn without_a_password_only_the_printed_address_signs_in() {
     let address = browser.eval("location.href").as_str().expect("an address").to_owned();
     assert!(!address.contains(&dashboard.fragment["#secret=".len()..]), "{address}");
 
+    // The form of an earlier start has another token, and somebody may paste the whole address into it.
+    browser.open(&dashboard.url).eval("document.querySelector('[name=csrf]').value = 'outdated'");
+    browser.fill("password", &dashboard.link("")).press(&[ENTER]).shows(&["Sign out"]);
+
     // Any user of the machine could run this site.
     let (url, requests) = other_site(String::new());
     browser.open(&url);

@@ -4,7 +4,7 @@ use harness::dashboard::Dashboard;
 use harness::{CAP, Server};
 use serde_json::json;
 use taskrunner::election::Elector;
-use taskrunner::runner::TaskRunner;
+use taskrunner::runner::{Client, TaskRunner};
 
 use crate::browser::{Browser, ENTER, TAB};
 use crate::marked;
@@ -120,5 +120,18 @@ fn the_result_of_an_action_goes_when_the_page_has_moved_on() {
     browser.click("Pause queue").shows(&["The action did not complete", "Redis is unavailable"]);
     shop.server.restart();
     browser.updates_to(&["Pause queue"]).lacks("Redis is unavailable");
+    // Coming back to the tab leaves time to read it.
+    let set_hidden = |is_hidden: bool| {
+        browser.eval(&format!(
+            "void Object.defineProperty(document, 'hidden', {{value: {is_hidden}, configurable: true}})"
+        ));
+        browser.eval("document.dispatchEvent(new Event('visibilitychange'))");
+    };
+    set_hidden(true);
+    browser.skip_a_minute();
+    set_hidden(false);
+    let client = Client::builder(shop.server.url(), marked("shop")).connect().expect("valid options");
+    client.inspector().pause(&marked("orders")).expect("it pauses");
+    browser.updates_to(&["Resume queue"]).shows(&["The action did not complete"]);
     browser.skip_a_minute().drops("The action did not complete");
 }

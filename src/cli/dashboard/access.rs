@@ -128,11 +128,18 @@ impl Access {
         match &self.policy.sign_in {
             SignIn::Password(password) => self.check_password(password, guess),
             // It is too long to guess, so a limit would only let others lock its owner out.
-            SignIn::Secret { secret, .. } if same_secret(secret, guess.trim()) => Ok(()),
+            SignIn::Secret { .. } if self.is_secret(guess) => Ok(()),
             SignIn::Secret { .. } | SignIn::Off => {
                 Err(PageError::new("401 Unauthorized", "Wrong secret", "It changes at every start."))
             }
         }
+    }
+
+    /// Whether this is the secret of the printed address.
+    pub(crate) fn is_secret(&self, guess: &str) -> bool {
+        // Somebody may have pasted the whole address.
+        let guess = guess.trim().rsplit("#secret=").next().unwrap_or_default();
+        matches!(&self.policy.sign_in, SignIn::Secret { secret, .. } if same_secret(secret, guess))
     }
 
     fn check_password(&self, password: &str, guess: &str) -> Result<(), PageError> {

@@ -126,6 +126,9 @@ impl Site {
             {
                 Ok((Some(directory), page))
             }
+            Some((path, _)) if path.starts_with(DIRECTORY_MARK) => {
+                Err(Response::text("404 Not Found", "no such page"))
+            }
             _ if request.path == self.prefix => Err(Response::redirect(&root)),
             _ => {
                 Err(Response::text("404 Not Found", format!("the dashboard is at {root}; see --path-prefix")))
@@ -149,7 +152,9 @@ impl Site {
             // The form was made without a session, even if the browser has one here.
             frame.visitor = self.access.stranger();
         }
-        if let Err(error) = frame.visitor.check_form(request, form.get("csrf")) {
+        // The secret proves more than the token does, and its form may be from before a restart.
+        let has_secret = form.get("password").is_some_and(|guess| self.access.is_secret(guess));
+        if !has_secret && let Err(error) = frame.visitor.check_form(request, form.get("csrf")) {
             return Reply::Now(dialogs::refused_form(&frame, &error));
         }
         // The sign-in form is shown in place of the requested page, and posts to the same address.

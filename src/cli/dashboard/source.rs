@@ -64,11 +64,12 @@ impl Source {
 
     /// Fails if Redis is unavailable. On a cluster, that means the node of this group, or else all nodes.
     pub(crate) fn ping(&self, group: Option<&str>) -> Result<(), PageError> {
-        let mut answer = group_status(self.store(), group.unwrap_or("taskrunner")).map(drop);
-        if answer.is_err() && group.is_none() {
-            answer = self.monitor.groups().map(drop);
+        let mut answer =
+            group_status(self.store(), group.unwrap_or("taskrunner")).map(drop).map_err(PageError::from);
+        if answer.as_ref().is_err_and(PageError::is_outage) && group.is_none() {
+            answer = self.monitor.groups().map(drop).map_err(PageError::from);
         }
-        match answer.map_err(PageError::from) {
+        match answer {
             Err(error) if error.is_outage() => Err(error),
             // A refusal is an answer too.
             _ => Ok(()),

@@ -112,6 +112,15 @@ impl Action {
 fn repeat_search(source: &Source, searches: &Searches, link: &Link) -> Result<Link, PageError> {
     let mut search = Search::new(source, link)?;
     search.advance(source, REPEAT_LIMIT)?;
+    if !search.is_finished() {
+        return Err(PageError::not_found("This search has expired", "Search again."));
+    }
+    if search.selection(false).is_empty() {
+        return Err(PageError::not_found(
+            "No task matches any more",
+            "Those that the search found have ended.",
+        ));
+    }
     let link = search.name_in(link);
     searches.keep(search);
     Ok(link)

@@ -89,6 +89,9 @@ async function load() {
   if (isHeld && response.ok) return null;
 
   const page = new DOMParser().parseFromString(await response.text(), "text/html");
+  // The dashboard sends an action's result only once.
+  const notice = page.getElementById("notice");
+  if (notice) showNotice(notice);
   if (!page.getElementById("content")) return `The dashboard is not responding (status ${response.status}).`;
   // The old figures stay, unless the page is an error already.
   const error = page.getElementById("failure");
@@ -97,20 +100,22 @@ async function load() {
 
   if (response.redirected) history.replaceState(null, "", response.url);
   patch(content, page.getElementById("content"));
-  replaceNotice(page.getElementById("notice"));
+  dropOldNotice();
   title = page.title;
   readAt = Date.now() - content.dataset.age;
   return null;
 }
 
+function showNotice(notice) {
+  byId("notice")?.remove();
+  content.before(notice);
+  noticeAt = Date.now();
+}
+
 // An action's result describes the page that it came with, so it goes when that does.
-function replaceNotice(fresh) {
-  const old = byId("notice");
-  if (fresh || Date.now() - noticeAt > NOTICE_MS[old?.classList.contains("good") ? "good" : "other"]) old?.remove();
-  if (fresh) {
-    content.before(fresh);
-    noticeAt = Date.now();
-  }
+function dropOldNotice() {
+  const notice = byId("notice");
+  if (Date.now() - noticeAt > NOTICE_MS[notice?.classList.contains("good") ? "good" : "other"]) notice?.remove();
 }
 
 function showState() {
@@ -119,7 +124,7 @@ function showState() {
   // A live page has one more interval for the answer to arrive.
   byId("stale").hidden = !failure && (isSearching || age < (held ? 1 : 2) * INTERVAL_MS);
   byId("stale").classList.toggle("critical", Boolean(failure));
-  setText(byId("stale-time"), new Date(readAt).toLocaleTimeString());
+  setText(byId("stale-time"), `${new Date(readAt).toISOString().slice(11, 19)} UTC`);
   setText(byId("stale-age"), `, ${duration(age)} ago`);
   setText(byId("stale-why"), failure ?? held ?? "The dashboard has yet to answer.");
 
@@ -151,6 +156,10 @@ toggle.addEventListener("click", () => {
   showState();
   refresh();
 });
-document.addEventListener("visibilitychange", refresh);
+document.addEventListener("visibilitychange", () => {
+  // Nobody reads a notice while its tab is hidden.
+  noticeAt = document.hidden ? Infinity : Math.min(noticeAt, Date.now());
+  refresh();
+});
 setInterval(refresh, INTERVAL_MS);
 setInterval(showState, 1000);

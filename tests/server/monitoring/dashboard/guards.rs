@@ -68,7 +68,9 @@ fn without_a_password_a_new_secret_guards_all_but_the_metrics_which_have_no_payl
 
     let (secret, cookie) = (dashboard.fragment.replace("#secret=", ""), dashboard.session.take());
     for path in ["/", QUEUE, "/~guess/", "/search?q=mail", "/ping", &format!("/?secret={secret}")] {
-        assert_eq!(dashboard.get(path).status, 401, "{path}");
+        let answer = dashboard.get(path);
+        assert_eq!(answer.status, 401, "{path}");
+        assert!(!answer.text.contains("PRIVATE") && !answer.text.contains('~'), "{answer:?}");
     }
     let form = dashboard.get("/").form();
     assert_eq!(dashboard.send(PAUSE, &[], &form).status, 401);
