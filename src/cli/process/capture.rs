@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded};
 
+use self::line_buffer::LineBuffer;
 pub(super) use self::line_buffer::READER_LIMIT;
-use self::line_buffer::{LineBuffer, Room};
-use self::passage::Passage;
+use self::passage::{Passage, WatchedPipe};
 use super::signals::{STOP_SIGNALS, Signals};
 use crate::base::text::counted;
 use crate::base::{Instant, locked, named_thread};
@@ -28,8 +28,8 @@ const LONGEST_LINE: u64 = 16 << 10;
 const DRAIN_LIMIT: Duration = Duration::from_secs(5);
 /// How often the exit checks whether a slow reader has taken the rest.
 const FLUSH_CHECK: Duration = Duration::from_millis(10);
-/// A run that has printed more than this to a stream is the first to wait for a slow reader.
-const QUIET_RUN_BYTES: usize = 1 << 20;
+/// How long the exit waits for a slow reader after a forced stop.
+const FORCED_FLUSH_LIMIT: Duration = Duration::from_secs(2);
 
 static STDOUT: LineBuffer = LineBuffer::new("standard output");
 static STDERR: LineBuffer = LineBuffer::new("standard error");
@@ -51,6 +51,8 @@ pub(crate) struct Capture {
     tail: Tail,
     stdout: Arc<Passage>,
     stderr: Arc<Passage>,
+    /// Whether the lines go through the buffer that all jobs share.
+    is_buffered: bool,
     /// Disconnects when both pipes are closed and empty.
     ended: Receiver<()>,
 }
@@ -78,7 +80,7 @@ impl Capture {
 
             let tail = Arc::clone(&tail);
             let passage = Arc::clone(passage);
-            let prefix = prefix.to_owned();
+            let prefix = Arc::<str>::from(prefix);
             let running = Sender::clone(&running);
             named_thread("tr-output").spawn(move || {
                 match direct {
@@ -95,7 +97,7 @@ impl Capture {
             &STDERR,
             &stderr,
         )?);
-        Ok(Self { tail, stdout, stderr, ended })
+        Ok(Self { tail, stdout, stderr, is_buffered: !prefix.is_empty(), ended })
     }
 
     /// Waits a few seconds for the rest of the output. Call it when the command has ended.
@@ -105,6 +107,24 @@ impl Capture {
             buffer.wake();
         }
         self.ended.recv_timeout(DRAIN_LIMIT).ok();
+    }
+
+    /// Whether lines are waiting for room in the shared buffer.
+    pub(crate) fn is_waiting_for_room(&self) -> bool {
+        self.is_buffered && (self.stdout.is_behind() || self.stderr.is_behind())
+    }
+
+    /// From now on, a line that finds no room is dropped. So no thread waits for room after its run.
+    pub(crate) fn stop_waiting_for_room(&self) {
+        let was_waiting = self.is_waiting_for_room();
+        for (passage, buffer) in [(&self.stdout, &STDOUT), (&self.stderr, &STDERR)] {
+            passage.note_run_end();
+            buffer.wake();
+        }
+        if was_waiting {
+            // The result has to count the dropped lines.
+            self.ended.recv_timeout(DRAIN_LIMIT).ok();
+        }
     }
 
     /// Whether standard output is waiting for its reader.
@@ -139,12 +159,15 @@ impl Captured {
     }
 }
 
-/// Lets slow readers take the rest before the exit, and reports what they miss. A stop signal ends the wait.
+/// Lets slow readers take the rest before the exit, and reports what they miss. A stop signal ends the wait,
+/// and after a forced stop it is short.
 pub(crate) fn flush_output(signals: &Signals) {
     let give_up_at = Instant::now() + READER_LIMIT;
+    let end = if signals.is_stop_forced() { Instant::now() + FORCED_FLUSH_LIMIT } else { Instant::NEVER };
     let is_behind = || locked(&PASSAGES).iter().filter_map(Weak::upgrade).any(|passage| passage.is_behind());
     while STDOUT.is_draining() || STDERR.is_draining() || is_behind() && Instant::now() < give_up_at {
-        if signals.incoming.recv_timeout(FLUSH_CHECK).is_ok_and(|signal| STOP_SIGNALS.contains(&signal)) {
+        let signal = signals.incoming.recv_timeout(FLUSH_CHECK);
+        if signal.is_ok_and(|signal| STOP_SIGNALS.contains(&signal)) || Instant::now() >= end {
             break;
         }
     }
@@ -162,13 +185,13 @@ pub(super) fn describe_dropped(lines: usize) -> String {
     format!("dropped {} of output that nobody read in time", counted(lines, "line"))
 }
 
-fn copy_lines(reader: PipeReader, prefix: &str, tail: &Tail, buffer: &LineBuffer, passage: &Arc<Passage>) {
-    let mut printed = 0;
-    let mut reader = BufReader::new(reader);
+fn copy_lines(pipe: PipeReader, prefix: &Arc<str>, tail: &Tail, buffer: &LineBuffer, passage: &Arc<Passage>) {
+    let mut reader = BufReader::new(WatchedPipe { pipe, passage });
     loop {
         let mut line = prefix.as_bytes().to_vec();
         // `read_until` repeats an interrupted read itself.
         if !matches!(reader.by_ref().take(LONGEST_LINE).read_until(b'\n', &mut line), Ok(1..)) {
+            passage.set_pending(false);
             return buffer.flush();
         }
         locked(tail).keep(&line[prefix.len()..]);
@@ -176,12 +199,7 @@ fn copy_lines(reader: PipeReader, prefix: &str, tail: &Tail, buffer: &LineBuffer
             line.push(b'\n');
         }
 
-        printed += line.len();
-        // Once the command has ended, only what its pipe holds is left.
-        let room = || {
-            if printed <= QUIET_RUN_BYTES || passage.has_command_ended() { Room::All } else { Room::Shared }
-        };
-        if !buffer.push(line, passage, room) {
+        if !buffer.push(line, prefix, passage) {
             locked(tail).dropped_lines += 1;
         }
     }

@@ -62,6 +62,7 @@ pub(crate) struct Signals {
     had_terminal: bool,
     got_hangup: Cell<bool>,
     stop: Cell<Option<i32>>,
+    is_stop_forced: Cell<bool>,
 }
 
 impl Signals {
@@ -80,24 +81,40 @@ impl Signals {
             had_terminal: terminal::exists(),
             got_hangup: Cell::default(),
             stop: Cell::default(),
+            is_stop_forced: Cell::default(),
         })
     }
 
     /// Signals that another part of this process passes on. The sender has to outlive them.
     pub(crate) fn relayed() -> (Sender<i32>, Self) {
         let (sender, incoming) = unbounded();
-        (sender, Self { incoming, had_terminal: false, got_hangup: Cell::default(), stop: Cell::default() })
+        (
+            sender,
+            Self {
+                incoming,
+                had_terminal: false,
+                got_hangup: Cell::default(),
+                stop: Cell::default(),
+                is_stop_forced: Cell::default(),
+            },
+        )
     }
 
     /// Remembers a signal that may end this process, and returns its number.
     pub(crate) fn note(&self, received: Result<i32, RecvError>) -> i32 {
         let signal = received.expect("the relay thread never ends");
         if STOP_SIGNALS.contains(&signal) {
-            self.stop.set(Some(signal));
+            let earlier = self.stop.replace(Some(signal));
+            self.is_stop_forced.set(signal != SIGTERM || earlier.is_some());
         } else if signal == SIGHUP {
             self.got_hangup.set(true);
         }
         signal
+    }
+
+    /// Whether any stop signal but a first SIGTERM has been noted.
+    pub(crate) fn is_stop_forced(&self) -> bool {
+        self.is_stop_forced.get()
     }
 
     /// The stop signal that has arrived, if any, after waiting this long for one. Discards other signals.

@@ -108,6 +108,9 @@ impl Supervisor<'_> {
     ) -> (RunEnding, Captured) {
         let give_up_at = Instant::now() + READER_LIMIT;
         capture.drain();
+        // Otherwise the job's next run would add to the backlog. A log leaves the result as it is, however the wait ends.
+        relay.wait_while(|| capture.is_waiting_for_room());
+        capture.stop_waiting_for_room();
 
         let is_data = self.invocation.is_stdout_data;
         let mut interruption = None;

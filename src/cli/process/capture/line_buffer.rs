@@ -1,8 +1,9 @@
 //! Buffers the lines of a crontab's jobs, so that a slow reader loses none and holds up only the jobs that print much.
 //!
-//! A reader that takes nothing for [`READER_LIMIT`] holds up no job. Only then are lines dropped, once the buffer is full.
+//! A reader that takes nothing for [`READER_LIMIT`] holds up no job. Lines that find no room are dropped only then, or if
+//! their run has been stopped.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -16,18 +17,12 @@ use crate::cli::output::report_repeated;
 /// How long to wait for a reader that takes nothing.
 pub(crate) const READER_LIMIT: Duration = Duration::from_secs(60);
 const MAX_BYTES: usize = 64 << 20;
+/// A job with less than this in the buffer may use all of it.
+const QUIET_JOB_BYTES: usize = 1 << 20;
 /// The memory that a line takes besides its text.
 const LINE_OVERHEAD: usize = 96;
 /// The end of a run does not wait for a reader that is further behind than this.
 const MAX_LAG: Duration = Duration::from_secs(1);
-
-/// How much of the buffer a line may use before it waits for the reader.
-#[derive(Clone, Copy)]
-pub(super) enum Room {
-    /// A quarter, which leaves the rest to the other jobs.
-    Shared,
-    All,
-}
 
 pub(super) struct LineBuffer {
     /// Names the stream in a message.
@@ -40,6 +35,8 @@ struct Buffered {
     /// A line stays until it is written.
     lines: VecDeque<Line>,
     bytes: usize,
+    /// Each job's part of `bytes`, over all of its runs.
+    bytes_by_job: BTreeMap<Arc<str>, usize>,
     /// When the reader last took a line.
     written_at: Instant,
     has_writer: bool,
@@ -48,14 +45,20 @@ struct Buffered {
 struct Line {
     text: Vec<u8>,
     arrived_at: Instant,
+    job: Arc<str>,
     /// Its run's stream, which records a failed write.
     source: Arc<Passage>,
 }
 
 impl LineBuffer {
     pub(super) const fn new(name: &'static str) -> Self {
-        let state =
-            Buffered { lines: VecDeque::new(), bytes: 0, written_at: Instant::ORIGIN, has_writer: false };
+        let state = Buffered {
+            lines: VecDeque::new(),
+            bytes: 0,
+            bytes_by_job: BTreeMap::new(),
+            written_at: Instant::ORIGIN,
+            has_writer: false,
+        };
         Self { name, state: Mutex::new(state), changed: Condvar::new() }
     }
 
@@ -70,13 +73,21 @@ impl LineBuffer {
         Ok(())
     }
 
-    /// Waits until the line has room, unless the reader hangs. Returns false if the line was dropped.
-    pub(super) fn push(&self, text: Vec<u8>, source: &Arc<Passage>, room: impl Fn() -> Room) -> bool {
-        let mut state = self.wait(|state| state.hangs_at().filter(|_| state.bytes >= room().bytes()));
-        let has_room = state.bytes < MAX_BYTES;
+    /// Waits until the line has room, unless the reader hangs or the run is over. Returns false if the line was dropped.
+    pub(super) fn push(&self, text: Vec<u8>, job: &Arc<str>, source: &Arc<Passage>) -> bool {
+        let mut state = self.wait(|state| {
+            // The second quarter is for what a command leaves in its pipe, so that its result seldom waits.
+            let loud_limit = if source.has_command_ended() { MAX_BYTES / 2 } else { MAX_BYTES / 4 };
+            state.hangs_at().filter(|_| !state.has_room(job, loud_limit) && !source.has_run_ended())
+        });
+
+        let has_room = state.has_room(job, MAX_BYTES / 2);
         if has_room {
-            state.bytes += text.capacity() + LINE_OVERHEAD;
-            state.lines.push_back(Line { text, arrived_at: Instant::now(), source: Arc::clone(source) });
+            let bytes = text.capacity() + LINE_OVERHEAD;
+            state.bytes += bytes;
+            *state.bytes_by_job.entry(Arc::clone(job)).or_default() += bytes;
+            let (job, source) = (Arc::clone(job), Arc::clone(source));
+            state.lines.push_back(Line { text, arrived_at: Instant::now(), job, source });
             self.changed.notify_all();
         }
         has_room
@@ -133,24 +144,31 @@ impl LineBuffer {
             }
 
             let mut state = locked(&self.state);
-            state.lines.pop_front();
-            state.bytes -= text.capacity() + LINE_OVERHEAD;
+            state.remove_oldest(text.capacity() + LINE_OVERHEAD);
             state.written_at = Instant::now();
             self.changed.notify_all();
         }
     }
 }
 
-impl Room {
-    fn bytes(self) -> usize {
-        match self {
-            Self::Shared => MAX_BYTES / 4,
-            Self::All => MAX_BYTES,
+impl Buffered {
+    /// A job that has much in the buffer may fill it only up to `loud_limit`, which leaves the rest to the others.
+    fn has_room(&self, job: &str, loud_limit: usize) -> bool {
+        let is_quiet = self.bytes_by_job.get(job).is_none_or(|bytes| *bytes < QUIET_JOB_BYTES);
+        self.bytes < if is_quiet { MAX_BYTES } else { loud_limit }
+    }
+
+    fn remove_oldest(&mut self, bytes: usize) {
+        let Some(line) = self.lines.pop_front() else { return };
+        self.bytes -= bytes;
+        if let Some(left) = self.bytes_by_job.get_mut(&line.job) {
+            *left -= bytes;
+            if *left == 0 {
+                self.bytes_by_job.remove(&line.job);
+            }
         }
     }
-}
 
-impl Buffered {
     /// When the reader counts as hanging, unless it takes a line before. `None` if it has taken all.
     fn hangs_at(&self) -> Option<Instant> {
         Some(self.lines.front()?.arrived_at.max(self.written_at) + READER_LIMIT)
@@ -164,12 +182,12 @@ mod tests {
     #[test]
     fn a_reader_that_hangs_holds_up_no_job_and_loses_only_what_has_no_room() {
         let buffer = LineBuffer::new("a pipe");
-        let push = || buffer.push(vec![0; Room::Shared.bytes()], &Arc::default(), || Room::Shared);
-        assert!(push() && buffer.is_draining());
+        let push = |job: &str| buffer.push(vec![0; MAX_BYTES / 4], &job.into(), &Arc::default());
+        assert!(push("a") && buffer.is_draining());
 
         locked(&buffer.state).lines[0].arrived_at = Instant::now().saturating_sub(READER_LIMIT);
-        // Each line takes a quarter of the buffer.
-        assert_eq!([(); 4].map(|()| push()), [true, true, true, false]);
+        // Each line takes a quarter of the buffer, and one job gets half.
+        assert_eq!(["a", "a", "b", "c", "d"].map(push), [true, false, true, true, false]);
         assert!(!buffer.is_draining());
     }
 }

@@ -19,8 +19,24 @@ pub(super) struct Passage {
     is_data: bool,
     has_pending_bytes: AtomicBool,
     has_command_ended: AtomicBool,
+    has_run_ended: AtomicBool,
     /// Why some of it was lost. [`copy`](Self::copy) writes nothing after that, since a gap is harder to notice than a missing end.
     loss: OnceLock<String>,
+}
+
+/// A pipe whose bytes count as pending until a read finds it empty.
+pub(super) struct WatchedPipe<'a> {
+    pub(super) pipe: PipeReader,
+    pub(super) passage: &'a Passage,
+}
+
+impl Read for WatchedPipe<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.passage.set_pending(ioctl_fionread(&self.pipe).is_ok_and(|bytes| bytes > 0));
+        let read = self.pipe.read(buffer);
+        self.passage.set_pending(true);
+        read
+    }
 }
 
 impl Passage {
@@ -53,6 +69,18 @@ impl Passage {
     /// Whether output is waiting for its reader. An open pipe is no sign of that: a process outside the run may hold it.
     pub(super) fn is_behind(&self) -> bool {
         self.loss.get().is_none() && self.has_pending_bytes.load(Ordering::SeqCst)
+    }
+
+    pub(super) fn set_pending(&self, has_pending_bytes: bool) {
+        self.has_pending_bytes.store(has_pending_bytes, Ordering::SeqCst);
+    }
+
+    pub(super) fn note_run_end(&self) {
+        self.has_run_ended.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn has_run_ended(&self) -> bool {
+        self.has_run_ended.load(Ordering::SeqCst)
     }
 
     pub(super) fn note_command_end(&self) {

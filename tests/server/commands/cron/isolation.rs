@@ -34,6 +34,62 @@ fn a_reader_that_stalls_loses_no_line_and_the_other_jobs_go_on() {
 
 #[test]
 #[ignore = "slow"]
+fn the_runs_of_a_frequent_job_share_its_room_in_the_buffer() {
+    // Each run prints less than a megabyte, and the second script's output even fits into its pipe.
+    let scripts_and_runs = [("seq 70000", 3), ("yes '' | head -n 55000", 6)];
+    harness::electors::side_by_side(scripts_and_runs, |(script, runs)| {
+        let fleet = CronFixture::new();
+        fleet.write(
+            "crontab",
+            &format!("# taskrunner: name=backup\n@every 200ms echo >> began; {script}\n{TICKS}"),
+        );
+        let (_reader, writer) = std::io::pipe().expect("a pipe");
+        let _machine = Process::capture_through(&mut fleet.cron_command("first", &[]), writer.into());
+        for count in 1..=runs {
+            fleet.wait_for_lines("began", count);
+        }
+
+        // That is longer than the few seconds that any run waits for its output.
+        for _ in 0..4 {
+            fleet.wait_for_lines("ticks", fleet.read("ticks").lines().count() + 10);
+        }
+        assert_eq!(fleet.read("began").lines().count(), runs, "{script}");
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_forced_stop_does_not_wait_for_a_slow_reader() {
+    harness::electors::side_by_side([Signal::INT, Signal::TERM], |signal| {
+        in_both_modes(|mode| {
+            let job = JobFixture::new(mode, "", "seq -f log%0100g 1000; echo > printed; sleep 600");
+            job.miss(1);
+            let (_reader, writer) = std::io::pipe().expect("a pipe");
+            let mut command = job.command("first", &[]);
+            // Unread data is dropped with its run, so under `run` it is the log that waits.
+            let mut machine = if mode == Mode::Run {
+                job.fleet.write("job.sh", &format!("exec >&2; {}", job.fleet.read("job.sh")));
+                Process::spawn(command.stderr(writer))
+            } else {
+                Process::spawn(command.stdout(writer))
+            };
+            job.fleet.wait_for_lines("printed", 1);
+
+            machine.signal(signal);
+            if signal == Signal::TERM {
+                // Two signals in quick succession can arrive as one.
+                thread::sleep(Duration::from_secs(2));
+                machine.signal(signal);
+            }
+            // This gives up before the minute that a reader gets otherwise.
+            machine.wait();
+            job.wait_for_runs(&[Interrupted]);
+        });
+    });
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_stop_waits_for_a_slow_reader() {
     const LINES: usize = 1000;
     in_both_modes(|mode| {
