@@ -12,7 +12,7 @@
 //! It reaches Redis through `records`, and `monitor/diagnosis` judges what it has written there. It may use an
 //! election and a schedule, and nothing of `runner`. It starts no process.
 
-mod control;
+pub(crate) mod control;
 #[cfg(feature = "runner")]
 pub(crate) mod crontab;
 mod every;

@@ -1,30 +1,46 @@
 //! Passes an operator's requests to a scheduled command.
 
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
+use crate::base::between;
 use crate::election::store::{IntoLeaseStore, group_in};
 use crate::election::{Error, keys};
 use crate::records::groups::{names_of_job, read};
 use crate::records::store::lend_records;
 use crate::records::value::Update;
-use crate::records::{RunOutcome, fields};
+use crate::records::{GroupStatus, RunOutcome, RunRecord, fields};
+
+/// A requested run that was cut off longer ago than this is not repeated, since nobody expects it any more.
+const REPEAT_LIMIT: Duration = Duration::from_hours(24);
 
 /// A request to a command that `taskrunner run` or `taskrunner cron` runs on a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum JobControl {
-    /// Run it once, as soon as no other run is in progress, even if it is paused. A run that is cut off is repeated.
+    /// Run it once, as soon as no other run is in progress, even if it is paused. A run that is cut off is repeated,
+    /// within a day.
     RunNow,
     /// Skip its due times from now on. A run in progress goes on.
     Pause,
     /// Go on with the next due time.
     Resume,
     /// Stop the run in progress. It counts as failed, and is neither repeated nor retried.
+    ///
+    /// If no run is in progress, withdraw a requested run that is waiting to start or to be repeated.
     Abort,
 }
 
+/// What became of a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reply {
+    Passed,
+    /// An abort has found no run in progress, and has withdrawn a requested one.
+    Withdrawn,
+    NothingToDo,
+}
+
 /// Passes a request to the job's leader, which acts within about a second, or else to the next one. A job of a crontab has
-/// the group `GROUP/JOB`. Returns false if there is nothing to do: the job is in that state already, or is not running.
+/// the group `GROUP/JOB`. Returns false if there is nothing to do: the job is in that state already, or has no run to abort.
 ///
 /// # Errors
 ///
@@ -35,7 +51,7 @@ pub fn control_job(
     group: &str,
     control: JobControl,
 ) -> Result<bool, Error> {
-    request(store, group, control, None)
+    Ok(request(store, group, control, None)? != Reply::NothingToDo)
 }
 
 /// Aborts the run that started at this time. The request names that run, so a later one ignores it.
@@ -45,15 +61,30 @@ pub(crate) fn abort_run(
     group: &str,
     started_at: SystemTime,
 ) -> Result<bool, Error> {
-    request(store, group, JobControl::Abort, Some(started_at))
+    Ok(request(store, group, JobControl::Abort, Some(started_at))? != Reply::NothingToDo)
 }
 
-fn request(
+/// The last run, if it was a requested one that has been cut off and may still be repeated.
+///
+/// A run without a due time may also be that of a plain `run` in this group, but such an instance declares no schedule.
+pub(super) fn cut_off_request(status: &GroupStatus) -> Option<&RunRecord> {
+    let run = status.last_run.as_ref()?;
+    let was_requested =
+        run.due.is_none() && status.job.declared.as_ref().is_some_and(|(_, id)| *id == run.instance);
+    let is_cut_off = matches!(run.outcome, RunOutcome::Interrupted | RunOutcome::Abandoned);
+    // A crash records no end.
+    let is_recent = between(run.ended_at.unwrap_or(run.started_at), status.now) < REPEAT_LIMIT;
+
+    (was_requested && is_cut_off && is_recent && !status.job.is_abort_requested).then_some(run)
+}
+
+/// With `only_run`, an abort concerns only the run in progress that started at that time.
+pub(crate) fn request(
     store: &(impl IntoLeaseStore + ?Sized),
     group: &str,
     control: JobControl,
     only_run: Option<SystemTime>,
-) -> Result<bool, Error> {
+) -> Result<Reply, Error> {
     let store = &*store.as_store()?;
     let named = group_in(store, group)?;
     let (lease, record) = read(store, &named, &fields::of_status(), "read the job of")?;
@@ -73,6 +104,7 @@ fn request(
     let (now, run) = (status.now, record.last_start());
     let is_running =
         status.last_run.iter().any(|run| run.outcome == RunOutcome::Running || status.is_in_background(run));
+    let is_waiting = status.job.is_run_requested || cut_off_request(&status).is_some();
     let updates = match (control, status.paused_since) {
         (JobControl::RunNow, _) if !status.job.is_run_requested => vec![fields::RUN_REQUEST.set(run)],
         (JobControl::Pause, None) => vec![fields::PAUSED.set(now)],
@@ -80,7 +112,10 @@ fn request(
         (JobControl::Abort, _) if is_running && only_run.is_none_or(|it| Some(it) == run) => {
             vec![fields::ABORT.set(run)]
         }
-        _ => return Ok(false),
+        (JobControl::Abort, _) if is_waiting && only_run.is_none() => {
+            vec![(fields::RUN_REQUEST.name.to_string(), String::new()), fields::ABORT.set(run)]
+        }
+        _ => return Ok(Reply::NothingToDo),
     };
     let mut session = lend_records(store)?;
     let crontab: Option<(&str, &str)> = group.rsplit_once('/').filter(|_| lease != named.lease());
@@ -98,5 +133,5 @@ fn request(
     if crontab.is_some() {
         set(&keys::crontab(keys::group_of(&lease)), &[fields::REQUESTED.set(now)])?;
     }
-    Ok(true)
+    Ok(if control == JobControl::Abort && !is_running { Reply::Withdrawn } else { Reply::Passed })
 }

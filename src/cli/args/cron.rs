@@ -93,7 +93,7 @@ pub(crate) enum JobCommand {
     Pause(GroupOptions),
     /// Go on with a paused job's next due time
     Resume(GroupOptions),
-    /// Stop a job's present run, which counts as failed and is not retried
+    /// Fail a job's present run without a retry, or withdraw a requested run
     Abort(GroupOptions),
 }
 

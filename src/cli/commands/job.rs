@@ -5,7 +5,8 @@ use crate::cli::args::JobCommand;
 use crate::cli::output::group_status::control_outcome;
 use crate::cli::output::{CliError, print, report};
 use crate::election::ErrorKind;
-use crate::jobs::{JobControl, control_job};
+use crate::jobs::JobControl;
+use crate::jobs::control::{Reply, request};
 use crate::records::group_status;
 
 pub(crate) fn run(command: &JobCommand) -> Result<(), CliError> {
@@ -16,7 +17,7 @@ pub(crate) fn run(command: &JobCommand) -> Result<(), CliError> {
         JobCommand::Abort(target) => (target, JobControl::Abort),
     };
     let store = target.store()?;
-    let has_changed = control_job(&store, &target.group, control).inspect_err(|error| {
+    let reply = request(&store, &target.group, control, None).inspect_err(|error| {
         // A server that does not answer would cost the time limit again.
         if error.kind() != ErrorKind::Transient {
             report_if_missing(&store, &target.group);
@@ -27,5 +28,9 @@ pub(crate) fn run(command: &JobCommand) -> Result<(), CliError> {
     {
         report("no machine has this job now, so it runs when one does");
     }
-    print(control_outcome(control, has_changed).to_owned())
+    let outcome = match reply {
+        Reply::Withdrawn => "withdrew the requested run",
+        _ => control_outcome(control, reply == Reply::Passed),
+    };
+    print(outcome.to_owned())
 }

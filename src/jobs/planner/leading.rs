@@ -9,6 +9,7 @@ use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, TermState}
 use super::writes::{Change, Pause, RunResult, Write, is_blank};
 use crate::base::between;
 use crate::base::text::rfc3339;
+use crate::jobs::control::cut_off_request;
 use crate::jobs::undone::UndoneWork;
 use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
@@ -163,18 +164,12 @@ impl Planner {
 
     /// Whether the last run was a requested one that has to be repeated, and nobody has asked for that yet.
     ///
-    /// Call it before the job is declared. A run without a due time may also be that of a plain `run` in this group, but
-    /// such an instance declares no schedule.
+    /// Call it before the job is declared.
     fn is_request_cut_off(&self, record: &GroupStatus) -> bool {
-        let Some(run) = &record.last_run else { return false };
-        let was_requested =
-            run.due.is_none() && record.job.declared.as_ref().is_some_and(|(_, id)| *id == run.instance);
-        let is_cut_off = matches!(run.outcome, RunOutcome::Interrupted | RunOutcome::Abandoned);
+        let Some(run) = cut_off_request(record) else { return false };
         let has_late_result = self.memory.unrecorded.as_ref().is_some_and(|late| late.run.is_same_run(run));
         let was_removed_since = self.definition.listing.since > Some(run.started_at);
-        let is_settled = has_late_result || was_removed_since || record.job.is_abort_requested;
-
-        was_requested && is_cut_off && !is_settled && !record.job.is_run_requested
+        !has_late_result && !was_removed_since && !record.job.is_run_requested
     }
 
     /// Returns the progress in the record. If Redis has lost that, this machine writes back what it knows.
@@ -300,7 +295,8 @@ impl Planner {
         let next_due = change.next_due.flatten();
         if record.last_due != change.last_due || record.next_due != next_due {
             effects.writes.push(Write::Progress(change));
-            if next_due.is_none() {
+            // In a crontab, a date that never comes is the way to write a job that runs only on request.
+            if next_due.is_none() && !self.definition.listing.is_in_crontab {
                 effects.messages.push("the schedule has no further due time".to_owned());
             }
         }

@@ -26,7 +26,7 @@ pub(crate) struct JobChange<'a> {
     pub(crate) is_hung: bool,
     /// Notes that `--notify` has heard of the undone work. It hears of a hung run too.
     pub(crate) is_notified: bool,
-    /// Asks for another run.
+    /// Asks for another run, unless an operator has aborted the last one meanwhile.
     pub(crate) is_requested: bool,
 }
 
@@ -55,7 +55,9 @@ impl JobChange<'_> {
         updates.extend(self.last_success.map(|at| LAST_SUCCESS.set(at)));
         updates.extend(self.is_hung.then(|| HUNG.set(record.last_start())));
         updates.extend((self.is_hung || self.is_notified).then(|| NOTIFIED.set(record.now())));
-        updates.extend(self.is_requested.then(|| RUN_REQUEST.set(record.last_start())));
+        if self.is_requested && !record.has(ABORT, record.last_start()) {
+            updates.push(RUN_REQUEST.set(record.last_start()));
+        }
         updates.extend(self.last_due.map(|due| LAST_DUE.set(due)));
         updates.extend(self.next_due.into_iter().flat_map(next_due_updates));
     }

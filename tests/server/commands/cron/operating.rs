@@ -46,6 +46,49 @@ fn a_requested_run_that_a_restart_cuts_off_is_repeated_once() {
     }
 }
 
+/// Leaves the job without a machine, and with a requested run that Ctrl-C has cut off.
+fn with_cut_off_request(mode: Mode) -> JobFixture {
+    let job = JobFixture::new(mode, "", "echo began >> out; sleep 600");
+    let mut first = job.lead(&[]);
+    job.control("run");
+    job.fleet.wait_for_lines("out", 1);
+    first.signal(Signal::INT);
+    first.wait();
+    job
+}
+
+#[track_caller]
+fn assert_next_machine_starts_no_run(job: &JobFixture) {
+    let _second = job.start("second", &[]);
+    // A leader asks for the repeat before it declares the schedule.
+    job.fleet.wait_for_leader(job.group, "second");
+    assert!(!job.status().job.is_run_requested);
+    job.wait_for_runs(&[Interrupted]);
+}
+
+#[test]
+fn an_abort_withdraws_a_requested_run_that_is_cut_off_or_has_not_started() {
+    in_both_modes(|mode| {
+        let job = with_cut_off_request(mode);
+        assert_eq!(job.control("abort"), "withdrew the requested run\n");
+        assert_has(&job.control("abort"), &["not running"]);
+        job.control("run");
+        assert_eq!(job.control("abort"), "withdrew the requested run\n");
+        assert_next_machine_starts_no_run(&job);
+    });
+}
+
+#[test]
+fn a_requested_run_that_was_cut_off_over_a_day_ago_is_not_repeated() {
+    let job = with_cut_off_request(Mode::Run);
+    let run = job.status().last_run.expect("it has started");
+    let then = micros(run.started_at - Duration::from_hours(25));
+    let entry = format!("1 {} - {then} {then} interrupted {}\n", run.token, run.instance);
+    job.fleet.server.command(&["HSET", &job.key(), "last_run", &entry]);
+    assert_eq!(job.status().last_run.map(|run| run.outcome), Some(Interrupted));
+    assert_next_machine_starts_no_run(&job);
+}
+
 #[test]
 #[ignore = "slow"]
 fn a_requested_run_that_keeps_losing_its_machine_fails_and_is_notified() {
