@@ -41,7 +41,7 @@ pub(super) struct CatalogSync<'a> {
     has_guessed_rollback: bool,
     /// Whether this machine has started with a file that the group has replaced.
     pub(super) is_stale: bool,
-    /// Why a later version of the file was not loaded.
+    /// Where a later version of the file was refused.
     pub(super) refusal: Option<String>,
 }
 

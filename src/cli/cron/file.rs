@@ -105,6 +105,12 @@ impl<'a> CrontabFile<'a> {
         let crontab = complete.map_err(usage).and_then(|()| self.parse(&version));
 
         let jobs = crontab.as_ref().map(|it| it.jobs.clone()).unwrap_or_default();
+        if self.options.check && !jobs.is_empty() && version.check_complete(path).is_err() {
+            report(&format!(
+                "{} lacks its last newline, so a running machine loads it only after SIGHUP; add one",
+                path.display()
+            ));
+        }
         let changed_at = version.changed_at;
         let linted = self.lint_and_watch(jobs, version);
         // Each question to a shell has a time limit of its own.

@@ -17,7 +17,7 @@ pub(super) fn split_schedule<'a>(line: &'a str, zone: &str) -> Result<(Schedule,
                 "@reboot is not a time; start the command as a service, or with `taskrunner run`".to_owned()
             );
         }
-        "@every" => 1 + interval_words(line),
+        "@every" => 1 + interval_words(line)?,
         first if first.starts_with('@') => 1,
         _ => 5,
     };
@@ -46,9 +46,20 @@ pub(super) fn split_schedule<'a>(line: &'a str, zone: &str) -> Result<(Schedule,
 }
 
 /// How many of the words after `@every` belong to the interval, which may be `1h 30m`.
-fn interval_words(line: &str) -> usize {
+fn interval_words(line: &str) -> Result<usize, String> {
     let words = Vec::from_iter(line.split_whitespace().skip(1).take(MAX_INTERVAL_WORDS));
-    (2..=words.len()).rfind(|count| parse_duration(&words[..*count].join(" ")).is_ok()).unwrap_or(1)
+    let parse = |count: usize| parse_duration(&words[..count].join(" "));
+    let count = (2..=words.len()).rfind(|count| parse(*count).is_ok()).unwrap_or(1);
+
+    // A program such as `7z` begins with a digit too, but is neither a number nor a duration in the wrong case.
+    let is_part = |word: &&str| {
+        word.starts_with(|first: char| first.is_ascii_digit())
+            && (word.parse::<f64>().is_ok() || parse_duration(&word.to_lowercase()).is_ok())
+    };
+    if words.get(count).is_some_and(is_part) {
+        parse(count + 1).map_err(|error| format!("invalid interval: {error}"))?;
+    }
+    Ok(count)
 }
 
 /// A warning if Debian's cron accepts a job's line too, but runs it on other days.

@@ -9,7 +9,6 @@ use crate::cli::cron::crontab::{CronJob, Crontab};
 use crate::cli::cron::open_files::make_room;
 use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::output::report;
-use crate::cli::output::secrets::redact;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::crontab::edition::LoadCause;
 
@@ -21,9 +20,16 @@ impl JobTable<'_> {
         self.poll();
     }
 
-    /// Tells the group why this machine has not loaded its edited file.
+    /// Tells the group that this machine has not loaded its edited file. The error may quote a password, so only its
+    /// place is stored.
     pub(crate) fn record_refusal(&mut self, error: &str) {
-        self.catalog_sync.refusal = Some(escape_controls(&redact(error.to_owned())));
+        let path = self.options.file.display();
+        let line = error
+            .strip_prefix(&format!("{path}:"))
+            .and_then(|rest| rest.split(':').next()?.parse::<usize>().ok());
+        let place = line.map_or_else(|| path.to_string(), |line| format!("{path}:{line}"));
+        let refusal = format!("{place}: the machine's log says why, and so does taskrunner cron --check");
+        self.catalog_sync.refusal = Some(escape_controls(&refusal));
         self.poll();
     }
 

@@ -38,8 +38,10 @@ fn a_crontab_needs_a_zone_unless_the_machine_is_in_utc() {
     }
 
     // The machine's own zone still counts.
-    let is_utc = passes(check("UTC", "@daily true", &[]));
-    for tz in ["", ":UTC", "Etc/UTC", "GMT", "UTC0", "Africa/Abidjan", "Mars", "/dev/zero"] {
+    let is_utc = ["now", "6 months"].into_iter().all(|when| {
+        harness::run(Command::new("date").args(["-d", when, "+%z"]).env_remove("TZ")).stdout == b"+0000\n"
+    });
+    for tz in ["", "UTC", ":UTC", "Etc/UTC", "GMT", "UTC0", "Africa/Abidjan", "Mars", "/dev/zero"] {
         assert_eq!(passes(check(tz, "@daily true", &[])), is_utc, "{tz}");
     }
     for crontab in ["CRON_TZ=Asia/Tokyo\n@daily true", "CRON_TZ=UTC\n@daily true", "@every 1h true"] {
@@ -66,6 +68,21 @@ fn run_needs_a_zone_unless_the_machine_is_in_utc() {
     let schedule = |group| eventually(CAP, || fleet.status(group).schedule.ok_or("it has no schedule"));
     assert_eq!(schedule("option"), "30 3 29 2 * Asia/Tokyo");
     assert_eq!(schedule("prefix"), "30 3 29 2 * UTC");
+}
+
+#[test]
+fn a_mistyped_part_of_an_interval_is_not_taken_for_the_command() {
+    let fleet = CronFixture::new();
+    let check = |line: &str| {
+        fleet.write("crontab", &format!("@every {line}\n"));
+        fleet.command(&["cron", "--check", "crontab"])
+    };
+    for (part, error) in [("30M", "M is ambiguous"), ("30", "the unit is missing"), ("30S", "unknown unit")] {
+        assert_has(&refused(check(&format!("1h {part} true"))), &["crontab:1: ", error]);
+    }
+
+    let listing = harness::run(&mut check("1h 30m 7z a backup.7z")).stdout;
+    assert_has(&String::from_utf8_lossy(&listing), &["7z-"]);
 }
 
 #[test]
@@ -177,4 +194,5 @@ fn a_job_whose_date_never_comes_runs_only_on_request() {
     fleet.exits(&["job", "run", "--group", "shop/off"], 0);
     machine.prints("off: requested");
     fleet.exits(&["problems", "--critical"], 0);
+    assert!(!machine.printed().contains("due time"), "{}", machine.printed());
 }

@@ -34,12 +34,12 @@ fn a_job_that_is_commented_out_stops() {
 #[ignore = "slow"]
 fn a_file_that_is_incomplete_or_invalid_is_a_problem_until_it_is_corrected() {
     let cases = [
-        (Some(""), "crontab is empty"),
-        (Some(KEPT.trim_end()), "lacks its last newline"),
-        (Some("61 * * * * true\n"), "crontab:1: "),
-        (None, "cannot read crontab"),
+        (Some(""), "crontab is empty", "crontab: "),
+        (Some(KEPT.trim_end()), "lacks its last newline", "crontab: "),
+        (Some("\nCRON_TZ=UTC PGPASSWORD=hunter2 pg_dump\n"), "crontab:2: CRON_TZ", "crontab:2: "),
+        (None, "cannot read crontab", "crontab: "),
     ];
-    harness::electors::side_by_side(cases, |(text, cause)| {
+    harness::electors::side_by_side(cases, |(text, cause, place)| {
         let (fleet, machine) = machine_with_both_jobs();
         // The test server always has a warning about its persistence.
         let problems = || fleet.exits(&["problems"], 3);
@@ -49,7 +49,8 @@ fn a_file_that_is_incomplete_or_invalid_is_a_problem_until_it_is_corrected() {
         }
         machine.prints(cause);
         wait_until(|| problems().contains(NOT_LOADED));
-        assert_has(&problems(), &[cause]);
+        assert_has(&problems(), &[&format!("{place}the machine's log")]);
+        assert!(!problems().contains("hunter2"));
         assert_old_job_goes_on(&fleet);
 
         fleet.write("crontab", &[KEPT, REMOVED].concat());
@@ -68,6 +69,16 @@ fn a_moved_link_waits_for_sighup() {
     assert!(!machine.printed().contains("reloaded"));
     machine.signal(Signal::HUP);
     machine.prints("reloaded; scheduling 1 job");
+}
+
+#[test]
+fn the_check_warns_of_a_missing_last_newline() {
+    let fleet = CronFixture::new();
+    for (text, is_cut_off) in [(KEPT, false), (KEPT.trim_end(), true)] {
+        fleet.write("crontab", text);
+        let printed = fleet.exits(&["cron", "--check", "crontab"], 0);
+        assert_eq!(printed.contains("lacks its last newline"), is_cut_off, "{printed}");
+    }
 }
 
 #[test]
