@@ -117,10 +117,17 @@ impl Observed {
         }
 
         let is_interrupted = is_stopping(exit, signals) && !self.has_finished(exit, invocation);
-        Ok(match self.shell_before_leftovers(exit, invocation) {
+        let shell = self.shell_before_leftovers(exit, invocation);
+        let is_shell_terminated =
+            exit.is_terminated_by_another() || shell.is_some_and(|status| status.signal() == Some(SIGTERM));
+        Ok(match shell {
             // Once a crontab's shell has succeeded, nothing may get the run repeated.
             Some(status) if status.success() => self.ending_after_leftovers(status, invocation),
             _ if is_interrupted => RunEnding::Stopped(exit.status),
+            // A quick script's `kill 0` can reach the shell before that has set its trap.
+            _ if invocation.detaches_last_command && is_shell_terminated => {
+                RunEnding::DetachedFailed(exit.status)
+            }
             Some(status) => self.ending_after_leftovers(status, invocation),
             None => self.ending_by_cause(exit, invocation, term),
         })

@@ -254,6 +254,17 @@ fn a_script_that_hides_its_status_has_failed_and_is_told_how_to_keep_it() {
     }
 }
 
+#[test]
+fn a_script_that_signals_its_shell_before_the_end_of_the_line_is_not_retried() {
+    let job = JobFixture::new(Mode::Cron, "retries=1 retry-delay=100ms", "trap 'kill 0' EXIT; exit 3");
+    job.miss(1);
+    // The `wait` lets the script win the race with the end of the line.
+    job.fleet.write("crontab", &job.fleet.read("crontab").replace("sh job.sh", "sh job.sh & wait; true &"));
+    let _machine = job.start("second", &[]);
+    job.wait_until_idle();
+    assert_has(&job.wait_for_runs(&[Failed])[0].detail, &[HIDDEN]);
+}
+
 /// Both scripts send the signal and then exit with 1, the most common status of a failure.
 #[test]
 #[ignore = "slow"]
