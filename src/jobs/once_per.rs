@@ -173,6 +173,12 @@ impl PeriodicRun {
             .map(|(requested_at, by)| PastRun { by, requested_at }))
     }
 
+    /// Whether the history has a success for that run. The command line also records failures that must not be repeated.
+    #[cfg(feature = "cli")]
+    pub(crate) fn has_succeeded(&self, past: &PastRun) -> bool {
+        self.read().is_ok_and(|record| record.last_success() >= Some(past.requested_at))
+    }
+
     /// Records that this run has succeeded, so that others skip theirs. Tries until the leadership ends.
     ///
     /// If this instance keeps its lease but cannot connect for this write, it gives up once the period has passed and a

@@ -27,7 +27,10 @@ pub(crate) enum EarlyExit {
     /// With the reason why this instance did not become the leader.
     NotLeader(String),
     /// Another instance has done this period's run.
-    Skipped(PastRun),
+    Skipped {
+        past: PastRun,
+        has_succeeded: bool,
+    },
     /// With the id of a leader that runs the job on a schedule.
     Scheduled(String),
     Error(CliError),
@@ -62,9 +65,16 @@ impl EarlyExit {
     pub(crate) fn exit(self) -> ExitCode {
         match self {
             Self::Signal(signal) => exit_by(signal),
-            Self::Skipped(past) => {
+            Self::Skipped { past, has_succeeded } => {
                 let requested = time_of_day(unix_us(past.requested_at));
-                exit_with(&format!("skipped: {} has done the run of {requested}", past.name()), 0)
+                let what = if has_succeeded {
+                    format!("has done the run of {requested}")
+                } else {
+                    format!(
+                        "has tried the run of {requested}; it has no recorded success, but is not repeated"
+                    )
+                };
+                exit_with(&format!("skipped: {} {what}", past.name()), 0)
             }
             Self::Scheduled(leader) => {
                 exit_with(&format!("skipped: {leader} runs this job on a schedule"), 0)

@@ -77,6 +77,10 @@ impl Period {
 
     fn skip_if_done(&self, signals: &Signals) -> Result<(), EarlyExit> {
         let run = Arc::clone(&self.0);
-        signals.interruptible(move || run.past_run())??.map_or(Ok(()), |past| Err(EarlyExit::Skipped(past)))
+        let Some(past) = signals.interruptible(move || run.past_run())?? else { return Ok(()) };
+
+        let run = Arc::clone(&self.0);
+        Err(signals
+            .interruptible(move || EarlyExit::Skipped { has_succeeded: run.has_succeeded(&past), past })?)
     }
 }

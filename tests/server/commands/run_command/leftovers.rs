@@ -35,7 +35,7 @@ fn an_upload_that_has_to_be_stopped_fails_the_run_and_no_other_machine_repeats_i
     let second = scene.start(&["--once-per", "1h"], script);
 
     ends_with(first, 70, "the run has failed: exit status 0; leftover processes were terminated");
-    ends_with(second, 0, "skipped");
+    ends_with(second, 0, "it has no recorded success, but is not repeated");
     assert_eq!(scene.written(), "began\n");
     assert_eq!(scene.last_outcome(), Some(RunOutcome::Failed));
     assert_eq!(scene.status().last_success, None);
