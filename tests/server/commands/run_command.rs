@@ -335,7 +335,7 @@ fn zero_and_huge_durations_still_run_the_command() {
         }
     }
     let (status, said) = end(scene.start(&["--once-per", "15M"], "exit 7"));
-    assert!(status == 7 && said.contains("write 15m for minutes"), "{status}: {said}");
+    assert!(status == 64 && said.contains("write m for minutes"), "{status}: {said}");
 
     let _leader = scene.start(&[], "echo leads >$OUT; exec sleep 600");
     scene.wait_for("leads");

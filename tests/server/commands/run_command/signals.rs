@@ -94,7 +94,7 @@ fn a_command_ends_and_can_be_stopped_although_the_parent_has_blocked_all_signals
 #[cfg(target_os = "linux")]
 fn a_line_that_ends_in_an_ampersand_ends_although_the_parent_has_blocked_all_signals() {
     let scene = Scene::new();
-    let crontab = "SHELL=/bin/bash\n@every 200ms echo began >> $OUT; sleep 0.1 &\n";
+    let crontab = "TASKRUNNER_DIRECTORY=.\nSHELL=/bin/bash\n@every 200ms echo began >> $OUT; sleep 0.1 &\n";
     fs::write(scene.dir.path().join("crontab"), crontab).expect("a writable directory");
     let _machine = with_blocked_signals(&scene, &["cron", "--group", "shop", "--ttl", "1d", "crontab"]);
     scene.wait_for_lines(2);
