@@ -159,7 +159,8 @@ impl Group {
         let (machines, live) = Default::default();
         let mut group = Self {
             name: unique_group("cron"),
-            url: server.url(),
+            // The last release does not know the parameter `ephemeral`.
+            url: server.plain_url(),
             dir: dir.to_owned(),
             journal: journal.to_owned(),
             machines,
