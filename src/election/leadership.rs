@@ -7,6 +7,7 @@
 
 // Rustdoc lists the methods of `Leadership` in the order of these modules, and then those of this file.
 mod between_steps;
+mod checkpoint;
 mod ended;
 mod interrupt;
 mod spawn;
@@ -35,6 +36,8 @@ use super::model::{
     LeaseScript, look,
 };
 use crate::base::{Instant, defer_on_this_thread, log};
+#[cfg(test)]
+pub(crate) use checkpoint::KnownCheckpoint;
 pub(crate) use common::CommonState;
 pub use event::Event;
 pub use fence::Fence;
@@ -91,6 +94,7 @@ const ASK_LIMIT: Duration = Duration::from_millis(4500);
 /// - **While a job waits:** [`lost`](Self::lost) for channels, [`ended`](Self::ended) for async code, and
 ///   [`interruptible`](Self::interruptible) for `accept`, a read or a query.
 /// - **Work on other threads:** [`spawn`](Self::spawn) and [`hold_release`](Self::hold_release).
+/// - **Tell the next leader where to go on:** [`checkpoint`](Self::checkpoint) and [`save_checkpoint`](Self::save_checkpoint).
 /// - **Give up the term:** [`fail`](Self::fail) and [`step_down`](Self::step_down).
 /// - **Reject a former leader's writes:** [`token`](Self::token), [`check_token`](Self::check_token) and
 ///   [`hash_tag`](Self::hash_tag).

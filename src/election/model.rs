@@ -1,6 +1,7 @@
 //! Plain values. Nothing in this folder talks to a store, or imports another folder of the election.
 
 mod answer;
+mod checkpoint;
 mod error;
 mod event;
 mod group;
@@ -18,6 +19,7 @@ mod strictness;
 mod term;
 
 pub(crate) use answer::{Answer, HeldLease, JobAnswer, NO_EXPIRY_ADVICE, PARKED_PREFIX, ScriptReply};
+pub(crate) use checkpoint::{Checkpoint, CheckpointValue, CheckpointVersion, MAX_CHECKPOINT_BYTES};
 pub use error::{Error, ErrorKind, Operation, WorkResult};
 pub use event::{Demotion, Reason};
 pub(crate) use group::{Group, InstanceId, holder_text, instance_name, name_in};

@@ -135,7 +135,7 @@ impl Runtime {
             calls,
             reports,
             warnings: Warnings::new(timing.wait),
-            common: Arc::new(CommonState::new(timing.log_limit())),
+            common: Arc::new(CommonState::new(&*store, timing.log_limit())),
             work,
             ignores_late_work,
             has_crashed: AtomicBool::new(false),

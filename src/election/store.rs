@@ -8,6 +8,7 @@ pub(crate) mod handover;
 mod kept;
 pub(crate) mod membership;
 mod memory;
+mod pool;
 pub(crate) mod primary;
 pub(crate) mod record;
 mod redis;
@@ -17,12 +18,15 @@ pub(crate) mod strict;
 #[cfg(test)]
 mod tests;
 
+use std::time::Duration;
+
 use kept::KeptSessions;
 pub(crate) use kept::LentSession;
 pub(crate) use memory::MemoryState;
 #[cfg(test)]
 pub(crate) use memory::{GroupKeys, Lease, ServerState, StoredTerm};
 pub use memory::{MemoryStore, Switch};
+pub(crate) use pool::SessionPool;
 pub(crate) use redis::Probe;
 pub use redis::RedisStore;
 #[cfg(feature = "tls")]
@@ -33,6 +37,7 @@ pub(crate) use redis::codec::explain_wrong_key;
 pub use source::IntoLeaseStore;
 
 use super::model::{Answer, Error, Group, LeaseOperation};
+use crate::base::Instant;
 pub use crate::redis::Credentials;
 pub(crate) use crate::redis::{CallError, Deadline, Lookups, Waker};
 
@@ -111,6 +116,16 @@ pub trait Session: Send {
     /// Executes a single operation.
     fn execute_one(&mut self, operation: LeaseOperation, deadline: &Deadline) -> Result<Answer, CallError> {
         self.execute(&[operation], deadline).pop().expect("one result for each operation")
+    }
+
+    /// Executes an operation that may be repeated, and waits until the replicas have its writes. That wait comes on top
+    /// of `limit`.
+    fn execute_confirmed(
+        &mut self,
+        operation: &LeaseOperation,
+        limit: Duration,
+    ) -> Result<Answer, CallError> {
+        self.execute_one(operation.clone(), &Deadline::new(Instant::now() + limit, &self.waker()))
     }
 
     /// Wakes this session's thread when a deadline is shortened.

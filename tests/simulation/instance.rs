@@ -257,6 +257,7 @@ impl Instance {
             ttl: timing.ttl,
             strict: timing.strict,
             script,
+            checkpoint: None,
         }
     }
 

@@ -115,7 +115,14 @@ impl<'a> Pair<'a> {
         if let LeaseScript::Release { reason, .. } = &mut script {
             *reason = ending;
         }
-        let operation = LeaseOperation { group: self.group.clone(), id: id.clone(), ttl, strict, script };
+        let operation = LeaseOperation {
+            group: self.group.clone(),
+            id: id.clone(),
+            ttl,
+            strict,
+            script,
+            checkpoint: None,
+        };
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
         let bug = PLANTED_BUG.take();
         PLANTED_BUG.set(format!("{bug}{TEST_CLOCK}"));
@@ -241,6 +248,7 @@ impl<'a> Pair<'a> {
             _ => self.model.lineage.clone(),
         });
         GroupKeys {
+            checkpoint: None,
             lease,
             term,
             resign: number(8),

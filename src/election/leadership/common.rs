@@ -7,6 +7,7 @@ use std::time::Duration;
 use crate::base::DeferredCalls;
 use crate::base::log::WarnOnce;
 use crate::election::model::Error;
+use crate::election::store::{LeaseStore, SessionPool};
 
 pub(crate) struct CommonState {
     /// Wakes the futures of terms that have ended.
@@ -20,16 +21,18 @@ pub(crate) struct CommonState {
     pub(crate) unstopped_job: OnceLock<Error>,
     /// How long a callback waits for the log.
     pub(crate) log_limit: Duration,
+    pub(crate) checkpoint_sessions: SessionPool,
 }
 
 impl CommonState {
-    pub(crate) fn new(log_limit: Duration) -> Self {
+    pub(crate) fn new(store: &dyn LeaseStore, log_limit: Duration) -> Self {
         Self {
             wakers: DeferredCalls::new("tr-wake"),
             sends_heartbeats: AtomicBool::new(false),
             heartbeat_warnings: WarnOnce::new(),
             unstopped_job: OnceLock::new(),
             log_limit,
+            checkpoint_sessions: SessionPool::new(store),
         }
     }
 }

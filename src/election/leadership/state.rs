@@ -25,6 +25,7 @@ use crossbeam_channel::{Receiver, Sender, bounded, never};
 #[cfg(loom)]
 use loom::sync::{Condvar, Mutex, MutexGuard};
 
+use super::checkpoint::KnownCheckpoint;
 use super::heartbeat::{Heartbeat, HeartbeatWarning};
 use super::{CommonState, Leadership, Ownership};
 use crate::base::{BlockingCalls, CallStage, Instant, caught, log, process_id};
@@ -137,12 +138,15 @@ pub(super) struct ElectorState {
     logged_end: Option<u64>,
     pub(super) guards: Guards,
     /// Until when the lease keeps other instances from leading, less the safety margin.
-    lease_until: Option<Instant>,
+    pub(super) lease_until: Option<Instant>,
     lease_use: LeaseUse,
     /// Whether the driver still renews the lease.
     pub(super) keeps_lease: bool,
     /// When this instance last began to wait for a parked lease.
     parked_since: Option<Instant>,
+    pub(super) checkpoint: KnownCheckpoint,
+    /// The process in which the last term began. The child of a fork does not hold its lease.
+    pub(super) process: u32,
     pub(super) term: Option<ProvenTerm>,
     /// How the elector ended, if it has.
     pub(super) outcome: Option<Result<(), Error>>,
@@ -240,6 +244,7 @@ impl ElectorState {
     /// Makes this the present term, and forgets what was noted about the last one.
     pub(super) fn begin(&mut self, term: ProvenTerm) {
         self.last_token = Some(term.token);
+        self.process = term.process;
         self.has_ended_early = false;
         self.lease_until = Some(term.deadline);
         self.guards.covers_job = false;

@@ -3,8 +3,10 @@
 //! "Another instance holds the lease" is an answer, not an error. An error says whether the operation may have taken
 //! effect.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::checkpoint::Checkpoint;
 use super::group::InstanceId;
 use super::strictness::{CountedReplicas, DataSetId, Strictness};
 use crate::base::Instant;
@@ -50,7 +52,8 @@ pub enum Answer {
     /// To every operation but an acquire: it had no effect, because nobody holds the lease.
     Vacant,
     /// To an acquire: it had no effect, because the store has already answered a later attempt of this instance. To a
-    /// failure, a rejection or an overrun: a later term has begun.
+    /// failure, a rejection or an overrun: a later term has begun. To a read or a save of the checkpoint: the term does
+    /// not hold the lease.
     Outdated,
     /// To a failure, a rejection, an overrun, a floor, or a request for a volunteer: it was recorded.
     Recorded,
@@ -70,6 +73,10 @@ impl Answer {
 pub enum JobAnswer {
     /// To a request for a volunteer: a standby has connected, and the leader should make way for it.
     Volunteered,
+    /// To a read of the checkpoint.
+    Checkpoint(Option<Arc<Checkpoint>>),
+    /// To a save: the store has that checkpoint or a newer one. `at` is its time, in Unix µs.
+    Saved { at: u64 },
     /// To a relayed script: its reply.
     Relayed(Box<redis::Value>),
 }

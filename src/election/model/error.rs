@@ -147,7 +147,7 @@ pub enum Operation {
     Look,
     /// Asking the leader to step down.
     Resign,
-    /// Recording a run or a due time.
+    /// Recording a run, a due time or a checkpoint.
     Record,
     /// Updating this instance's membership in a sharded group.
     Register,
@@ -570,6 +570,14 @@ impl Error {
     /// A call about a group's records has failed. `action` completes "could not … group", as "list the shards of" does.
     pub(crate) fn reading(action: &str, group: &str, error: CallError) -> Self {
         Self::call_failed(Operation::Look, format!("could not {action} group {group:?}"), error)
+    }
+
+    pub(crate) fn saving_checkpoint(group: &str, error: CallError) -> Self {
+        Self::call_failed(
+            Operation::Record,
+            format!("could not save the checkpoint of group {group:?}"),
+            error,
+        )
     }
 
     pub(crate) fn listing(error: CallError) -> Self {

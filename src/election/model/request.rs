@@ -3,8 +3,10 @@
 //! The state machine asks for an [`Action`]. A store executes a [`LeaseOperation`], which can also come
 //! from a job or from a session.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use super::checkpoint::{Checkpoint, CheckpointValue, CheckpointVersion};
 use super::group::{Group, InstanceId};
 use super::rank::Rank;
 use super::strictness::{DataSetId, Strictness};
@@ -55,12 +57,22 @@ pub struct LeaseOperation {
     pub(crate) ttl: Duration,
     pub(crate) strict: Option<Strictness>,
     pub(crate) script: LeaseScript,
+    /// The checkpoint that the term has last read or saved. A renewal answers `Vacant` if the store has lost it, and a
+    /// restore puts it back. Other scripts ignore it.
+    pub(crate) checkpoint: Option<Arc<Checkpoint>>,
 }
 
 impl LeaseOperation {
     /// An operation that needs none of an election's settings. Its id is empty.
     pub(crate) fn new(group: &Group, script: LeaseScript) -> Self {
-        Self { group: group.clone(), id: InstanceId::default(), ttl: Duration::ZERO, strict: None, script }
+        Self {
+            group: group.clone(),
+            id: InstanceId::default(),
+            ttl: Duration::ZERO,
+            strict: None,
+            script,
+            checkpoint: None,
+        }
     }
 
     /// Another operation of the same instance on the same lease.
@@ -140,6 +152,10 @@ pub(crate) enum JobScript {
     /// Ask whether a standby can connect, since the job of this term has been locked out for as long as `lasted`.
     /// `unreachable_key` is on the cluster node that the leader cannot reach.
     SeekVolunteer { token: u64, lasted: Duration, unreachable_key: Option<Box<str>> },
+    /// Read the checkpoint, if the term with this token holds the lease.
+    ReadCheckpoint { token: u64 },
+    /// Store a checkpoint, if the term with its version's token holds the lease and the store has no newer one.
+    SaveCheckpoint { version: CheckpointVersion, value: CheckpointValue },
     /// Call a script of a higher layer, for a job whose own connection has failed. Its keys are the lease key and the
     /// term key.
     Relay { text: &'static str, arguments: Vec<Vec<u8>> },

@@ -16,6 +16,7 @@ use super::work::clean_up::CleanUp;
 use super::work::threads::WorkThreads;
 use super::{ElectionSetup, EventSenders, Participant, Runtime};
 use crate::base::Instant;
+use crate::election::MemoryStore;
 use crate::election::leadership::{CommonState, Leadership};
 use crate::election::model::{Demotion, Error, Group, InstanceId, Leader, Options, Reason, Timing};
 
@@ -71,7 +72,7 @@ impl ElectionFixture {
         let owner = ElectorId::new();
         let threads = WorkThreads::new(owner);
         let sender = Commands::new(move |command, _| _ = send_command.send(command));
-        let common = Arc::new(CommonState::new(Duration::ZERO));
+        let common = Arc::new(CommonState::new(&MemoryStore::new(), Duration::ZERO));
         let handle = Arc::new(ElectionHandle {
             number,
             shared: new_shared_state(group.clone(), id, &sender, threads.clone(), Arc::clone(&common)),

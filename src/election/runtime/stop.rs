@@ -85,6 +85,7 @@ impl Stopper {
     pub(crate) fn stop(&self) -> Result<(), Error> {
         self.runtime.owner.check_process()?;
         let outcome = log::flushing(|| self.stop_threads());
+        self.runtime.common.checkpoint_sessions.close();
         self.runtime.common.wakers.flush();
         outcome
     }

@@ -32,13 +32,13 @@ use super::kept::KeptSessions;
 use super::membership::MembershipSession;
 use super::{Backend, LeaseStore, Listener, Session, sealed};
 use crate::base::{SetterCalls, log, set_twice};
-use crate::election::model::Error;
+use crate::election::model::{Error, MAX_CHECKPOINT_BYTES};
 use crate::redis::{Credentials, Endpoint, Resolver, Usage};
 
 /// What an election needs of its connections.
 static USAGE: Usage = Usage {
-    // The longest of our own replies is an error's text.
-    longest_reply: 64 << 10,
+    // The longest of our own replies has a checkpoint and its version.
+    longest_reply: MAX_CHECKPOINT_BYTES + 1024,
     rights: &[
         (
             "can't run this command",

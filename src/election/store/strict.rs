@@ -176,7 +176,14 @@ mod tests {
     fn operation(action: Action, replicas: impl Into<Option<u32>>, ttl: Duration) -> LeaseOperation {
         let strict = replicas.into().map(|replicas| Strictness { replicas, longest: 9_000 * MS });
         let group = Group::new("example").expect("a good name");
-        LeaseOperation { group, id: InstanceId::from("me"), ttl, strict, script: action.into() }
+        LeaseOperation {
+            group,
+            id: InstanceId::from("me"),
+            ttl,
+            strict,
+            script: action.into(),
+            checkpoint: None,
+        }
     }
 
     #[test]

@@ -67,6 +67,7 @@ impl TestInstance {
             ttl: self.ttl,
             script: script.into(),
             strict: self.strict,
+            checkpoint: None,
         }
     }
 

@@ -152,6 +152,7 @@ impl Connection {
     }
 }
 
+#[cfg(feature = "runner")]
 impl CallRoute {
     /// The node of a cluster that has answered, if its connection is kept.
     fn node(&self) -> Option<&Address> {

@@ -1,6 +1,7 @@
 //! Elections and shards, through the library.
 
 mod callbacks;
+mod checkpoints;
 mod combinations;
 mod deadlines;
 mod every;

@@ -10,14 +10,17 @@
 //! - An instance *confirms* a new data set once a quorum of replicas has acknowledged a write there. That parks the lease.
 //! - The *counted* replicas are their recorded number, if more were attached than configured. They raise the quorum.
 
+mod checkpoint;
 mod loss;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::model::{
-    Answer, CountedReplicas, DataSetId, FollowUpScript, HeldLease, InstanceId, JobScript, LONGEST_TOKEN,
-    LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply, Strictness, most_replicas, next_token,
+    Answer, Checkpoint, CountedReplicas, DataSetId, FollowUpScript, HeldLease, InstanceId, JobScript,
+    LONGEST_TOKEN, LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply, Strictness, most_replicas,
+    next_token,
 };
 use crate::election::rules::succession::RESERVED_RETRY;
 use crate::lua::constants::LONGEST_LEASE_MS;
@@ -39,6 +42,8 @@ pub(crate) struct GroupKeys {
     pub(crate) server: Option<DataSetId>,
     /// The latest time at which the term key may have lost a term, one of its fields.
     pub(crate) lost_at: Option<Duration>,
+    /// The fields `checkpoint` and `saved` of the term key.
+    pub(crate) checkpoint: Option<Arc<Checkpoint>>,
     pub(crate) standbys: StoredStandbys,
 }
 
@@ -148,7 +153,11 @@ impl GroupKeys {
                     floor: token,
                     after_outage: false,
                 };
-                self.restore(&request, has_expired, server)
+                let reply = self.restore(&request, has_expired, server)?;
+                if let (Answer::Renewed { .. }, Some(checkpoint)) = (&reply.answer, &operation.checkpoint) {
+                    self.write_checkpoint(checkpoint, token);
+                }
+                Ok(reply)
             }
             LeaseScript::Release { token, reason } => {
                 Ok(self.release(operation, token, reason, server).into())
@@ -252,6 +261,9 @@ impl GroupKeys {
         let &LeaseOperation { ref id, ttl, strict, .. } = operation;
         if !self.is_held(id, token) {
             return Ok(self.look(server.now).into());
+        }
+        if operation.checkpoint.as_ref().is_some_and(|checkpoint| self.lacks_checkpoint(checkpoint, token)) {
+            return Ok(Answer::Vacant.into());
         }
         let replicas = self.check_replicas(strict, server)?;
 
@@ -378,6 +390,9 @@ impl GroupKeys {
             }
             // Only a monitor reads these, so this store keeps none.
             JobScript::RecordRejection { .. } | JobScript::RecordOverrun { .. } => Answer::Recorded,
+            JobScript::ReadCheckpoint { token } => self.read_checkpoint(id, token),
+            JobScript::SaveCheckpoint { version, ref value } => self
+                .save_checkpoint(id, Checkpoint { version, saved_at: server.time_us, value: value.clone() }),
             // A job needs no connection to this store, so it needs neither a volunteer nor a relay.
             JobScript::SeekVolunteer { .. } | JobScript::Relay { .. } => self.look(server.now),
         }

@@ -4,6 +4,7 @@
 //! restarts, failovers or full syncs. The *counted* replicas are their recorded number, if more were attached
 //! than configured.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use redis::{Cmd, ToRedisArgs, Value};
@@ -11,8 +12,8 @@ use redis::{Cmd, ToRedisArgs, Value};
 use crate::base::log::{self, WarnOnce};
 use crate::base::millis;
 use crate::election::model::{
-    Answer, CountedReplicas, DataSetId, FollowUpScript, Group, HeldLease, InstanceId, JobAnswer, JobScript,
-    LeaseOperation, LeaseScript, ScriptReply, Strictness, holder_text, parse_token,
+    Answer, Checkpoint, CountedReplicas, DataSetId, FollowUpScript, Group, HeldLease, InstanceId, JobAnswer,
+    JobScript, LeaseOperation, LeaseScript, ScriptReply, Strictness, holder_text, parse_token,
 };
 use crate::election::store::evaluation::ReplicaWait;
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
@@ -49,11 +50,21 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
         }
         LeaseScript::Restore { token, attempt, rank, has_expired } => {
             let caller = caller(operation, token, attempt, rank.to_string(), Duration::ZERO);
-            eval(script!("restore.lua"), group, (u8::from(has_expired), caller))
+            let checkpoint = operation.checkpoint.as_ref().map(|it| (it.summary(), &*it.value.0));
+            eval(
+                script!("restore.lua"),
+                group,
+                (u8::from(has_expired), checkpoint.unwrap_or_default(), caller),
+            )
         }
         LeaseScript::Renew { token } => {
             let strict_arguments = strict.map(|strict| (millis(strict.longest), strict.replicas));
-            eval(script!("renew.lua"), group, (id, token, ttl, strict_arguments))
+            let saved = operation.checkpoint.as_deref().map(Checkpoint::summary);
+            let script = match saved {
+                Some(_) => concat!(script!("verify_checkpoint.lua"), "\n", script!("renew.lua")),
+                None => script!("renew.lua"),
+            };
+            eval(script, group, (id, token, ttl, strict_arguments, saved))
         }
         LeaseScript::Release { token, reason } => {
             eval(script!("release.lua"), group, (id, token, u8::from(operation.notifies()), reason))
@@ -116,6 +127,10 @@ fn job_command(group: &Group, id: &str, job: &JobScript) -> Cmd {
             eval(script!("seek_volunteer.lua"), group, (token, millis(*lasted), key))
         }
         JobScript::RecordOverrun { token } => eval(script!("record_overrun.lua"), group, (id, token)),
+        JobScript::ReadCheckpoint { token } => eval(script!("read_checkpoint.lua"), group, (id, token)),
+        JobScript::SaveCheckpoint { version, value } => {
+            eval(script!("save_checkpoint.lua"), group, (id, version.token, version.number, &*value.0))
+        }
         JobScript::Relay { text, arguments } => eval(text, group, arguments),
     }
 }
@@ -234,7 +249,9 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
 }
 
 fn parse_job_reply(job: &JobScript, word: &str, rest: &[Value]) -> Option<Answer> {
-    use JobScript::{RecordFailure, RecordOverrun, RecordRejection, SeekVolunteer};
+    use JobScript::{
+        ReadCheckpoint, RecordFailure, RecordOverrun, RecordRejection, SaveCheckpoint, SeekVolunteer,
+    };
 
     match (job, word, rest) {
         (
@@ -246,6 +263,15 @@ fn parse_job_reply(job: &JobScript, word: &str, rest: &[Value]) -> Option<Answer
             Some(Answer::Outdated)
         }
         (SeekVolunteer { .. }, "volunteered", []) => Some(Answer::Job(JobAnswer::Volunteered)),
+        (ReadCheckpoint { .. } | SaveCheckpoint { .. }, "ghost", []) => Some(Answer::Outdated),
+        (ReadCheckpoint { .. }, "found", [_, Value::Nil]) => Some(Answer::Job(JobAnswer::Checkpoint(None))),
+        (ReadCheckpoint { .. }, "found", [saved, Value::BulkString(value)]) => {
+            let checkpoint = Checkpoint::parse(text(saved)?, value)?;
+            Some(Answer::Job(JobAnswer::Checkpoint(Some(Arc::new(checkpoint)))))
+        }
+        (SaveCheckpoint { .. }, "saved", [at]) => {
+            Some(Answer::Job(JobAnswer::Saved { at: parse_token(text(at)?)? }))
+        }
         _ => None,
     }
 }

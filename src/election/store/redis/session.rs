@@ -8,6 +8,9 @@ mod primary;
 mod strict;
 mod volunteer;
 
+use std::slice;
+use std::time::Duration;
+
 use redis::Cmd;
 
 use super::codec::{command, first_acquire_command, read_reply};
@@ -45,6 +48,21 @@ impl Session for RedisSession {
         let mut results = self.execute_all(&others, deadline).into_iter();
         let result_of = |operation| if is_acquire(operation) { None } else { results.next() };
         batch.iter().map(result_of).map(|result| result.unwrap_or_else(|| Err(error.clone()))).collect()
+    }
+
+    fn execute_confirmed(
+        &mut self,
+        operation: &LeaseOperation,
+        limit: Duration,
+    ) -> Result<Answer, CallError> {
+        let reply = self.connection.call_confirmed(operation.group.lease(), &command(operation), || limit);
+        let reply = self.read_replies(slice::from_ref(operation), vec![reply]).pop();
+        let answer = reply.expect("one reply for each operation")?.answer;
+        if answer == Answer::Outdated {
+            // This may be a former primary. A new connection looks for the present one.
+            self.connection.disconnect();
+        }
+        Ok(answer)
     }
 
     fn waker(&self) -> Waker {

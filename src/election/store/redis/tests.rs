@@ -27,7 +27,14 @@ use crate::redis::{CallError, Deadline, ErrorClass, Outcome};
 
 fn operation(script: impl Into<LeaseScript>) -> LeaseOperation {
     let ttl = Duration::from_secs(5);
-    LeaseOperation { group: example(), id: InstanceId::from("me"), ttl, strict: None, script: script.into() }
+    LeaseOperation {
+        group: example(),
+        id: InstanceId::from("me"),
+        ttl,
+        strict: None,
+        script: script.into(),
+        checkpoint: None,
+    }
 }
 
 fn execute(session: &mut Box<dyn Session>, action: Action) -> Result<Answer, CallError> {

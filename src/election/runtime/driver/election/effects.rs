@@ -121,10 +121,14 @@ impl Election {
             // The other actions neither count as an attempt nor give up the lease.
             _ => {}
         }
+        let checkpoint = match action {
+            Action::Renew { token } | Action::Restore { token, .. } => self.shared.checkpoint_of(token),
+            _ => None,
+        };
         IoRequest::Send(QueuedOperation {
             election: self.number(),
             purpose: Purpose::Machine { op },
-            operation: self.lease_operation(script),
+            operation: LeaseOperation { checkpoint, ..self.lease_operation(script) },
             until,
         })
     }
@@ -436,8 +440,11 @@ impl Election {
     }
 
     fn log_restored_lease(&self) {
-        let message = "Redis had lost the lease, so this leader has put it back and keeps its term; a restart, a failover, \
-                       a flush or an eviction can cause that, and can lose other data too, such as tasks";
+        let lost = if self.shared.has_checkpoint() { "the lease or the checkpoint" } else { "the lease" };
+        let message = format!(
+            "Redis had lost {lost}, so this leader has put it back and keeps its term; a restart, a failover, \
+             a flush or an eviction can cause that, and can lose other data too, such as tasks"
+        );
         self.handle.log_counted(Topic::LeaseRestored, &message);
     }
 
@@ -445,7 +452,7 @@ impl Election {
         let message = format!(
             "the server is new, or Redis may have lost a lease whose holder still leads, so no other instance can take \
              over for {remaining:.1?}; a restart, a failover, a flush or an eviction can lose other data too, such as \
-             tasks; only on a test server, ?ephemeral=true in the URL avoids the wait"
+             tasks or a checkpoint; only on a test server, ?ephemeral=true in the URL avoids the wait"
         );
         self.handle.log_counted(Topic::LeaseParked, &message);
     }

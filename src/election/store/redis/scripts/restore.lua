@@ -1,10 +1,12 @@
--- Puts back a lease that the server has lost, and its record, so that its leader keeps the term. includes/loss.lua has the rules.
+-- Puts back a lease that the server has lost, its record and its checkpoint, so that its leader keeps the term.
+-- includes/loss.lua has the rules.
 -- KEYS: lease, term.
--- ARGV: whether the lease has expired (1 or 0); the fields of a caller, which includes/follow.lua describes. Its floor is the
--- token of its term.
+-- ARGV: whether the lease has expired (1 or 0); the two fields of includes/checkpoint.lua, which are empty without a
+-- checkpoint; the fields of a caller, which includes/follow.lua describes. Its floor is the token of its term.
 -- Returns 'renewed', 0 and what `describe_data_set` returns; 'vacant'; or what includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
+--#include "includes/checkpoint.lua"
 --#include "includes/follow.lua"
 --#include "includes/held.lua"
 --#include "includes/loss.lua"
@@ -13,7 +15,8 @@
 
 local lease, term_key = unpack(KEYS)
 local has_expired = ARGV[1] == '1'
-local caller = new_caller(unpack(ARGV, 2))
+local saved, checkpoint = ARGV[2], ARGV[3]
+local caller = new_caller(unpack(ARGV, 4))
 local token = digits(caller.floor)
 
 -- Whether the lease is parked, and the record has neither a later term nor the end of this one. A lease that has expired
@@ -59,6 +62,7 @@ else
   local since = digits(math.min(caller.floor, now_us))
   write_term(term_key, caller, {token = token, since = since, now_ms = now, last = last})
 end
+if saved ~= '' then write_checkpoint(term_key, saved, checkpoint, token) end
 redis.call('SET', lease, caller.id, 'PX', caller.ttl)
 record_lease(term_key, caller, now)
 return {'renewed', 0, describe_data_set(data_set)}

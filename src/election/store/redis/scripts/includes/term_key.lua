@@ -11,7 +11,7 @@
 --   unconfirmed       the token of a win that still waits for replicas
 --   lineage, syncs    the data set of the latest win
 --   acknowledged      a later data set, in which a quorum has acknowledged a write
--- loss.lua, terms.lua, streak.lua, slots.lua and successor.lua describe the fields that they own.
+-- checkpoint.lua, loss.lua, terms.lua, streak.lua, slots.lua and successor.lua describe the fields that they own.
 
 -- Reads these fields, and returns their values by name. A missing field is false.
 -- Scripts that must be small or fast unpack the reply to HMGET into named variables instead.

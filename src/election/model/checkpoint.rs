@@ -1,0 +1,56 @@
+//! The value that a leader leaves for its successors.
+
+use std::fmt;
+use std::sync::Arc;
+
+/// The size of the largest checkpoint.
+pub(crate) const MAX_CHECKPOINT_BYTES: usize = 64 << 10;
+
+/// Orders a group's checkpoints, so that a late write never replaces a newer one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct CheckpointVersion {
+    /// The token of the term that has saved it.
+    pub(crate) token: u64,
+    /// Each save of that term has a larger one.
+    pub(crate) number: u64,
+}
+
+/// A checkpoint that a store has had.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Checkpoint {
+    pub(crate) version: CheckpointVersion,
+    /// By the store's clock, in Unix µs.
+    pub(crate) saved_at: u64,
+    pub(crate) value: CheckpointValue,
+}
+
+/// The user's bytes. `Debug` shows only their number, so that no log has them.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct CheckpointValue(pub(crate) Arc<[u8]>);
+
+impl Checkpoint {
+    /// The field `saved`, which `includes/checkpoint.lua` describes.
+    pub(crate) fn summary(&self) -> String {
+        let CheckpointVersion { token, number } = self.version;
+        format!("{token} {number} {} {}", self.saved_at, self.value.0.len())
+    }
+
+    /// The reverse of [`summary`](Self::summary).
+    pub(crate) fn parse(summary: &str, value: &[u8]) -> Option<Self> {
+        let mut numbers = summary.split(' ').map(|word| word.parse().ok());
+        let version = CheckpointVersion { token: numbers.next()??, number: numbers.next()?? };
+        Some(Self { version, saved_at: numbers.next()??, value: CheckpointValue(value.into()) })
+    }
+}
+
+impl fmt::Debug for Checkpoint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Checkpoint({})", self.summary())
+    }
+}
+
+impl fmt::Debug for CheckpointValue {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} bytes", self.0.len())
+    }
+}

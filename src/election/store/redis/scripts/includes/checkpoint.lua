@@ -1,0 +1,32 @@
+-- A leader's *checkpoint* is in two fields of the term key:
+--   checkpoint   the user's bytes, which only a leader reads
+--   saved        `TOKEN NUMBER TIME SIZE`: the term that has saved it, which of its saves that was, when (µs), and the
+--                number of bytes
+-- The token and the number are its *version*. It never falls, so a late write replaces nothing newer.
+
+-- Returns the field `saved` for a new checkpoint. All but the value are text.
+local function pack_saved(token, number, time, value) return table.concat({token, number, time, #value}, ' ') end
+
+local function parse_version(saved)
+  local token, number = (saved or ''):match('^(%d+) (%d+) ')
+  return tonumber(token) or 0, tonumber(number) or 0
+end
+
+-- Whether the store lacks the checkpoint that `saved` describes, and has no newer one. `term_token` is the caller's.
+local function lacks_checkpoint(term_key, saved, term_token)
+  local stored_token, stored_number = parse_version(redis.call('HMGET', term_key, 'saved')[1])
+  local token, number = parse_version(saved)
+  -- Only an operator who lowers the group's token can cause this. It must not block all later saves.
+  if stored_token > tonumber(term_token) then return true end
+  return stored_token < token or stored_token == token and stored_number < number
+end
+
+-- Stores a checkpoint, unless the store has it or a newer one.
+local function write_checkpoint(term_key, saved, value, term_token)
+  if lacks_checkpoint(term_key, saved, term_token) then
+    redis.call('HSET', term_key, 'saved', saved, 'checkpoint', value)
+  else
+    -- WAIT covers only the writes of its own connection, and another one may have written this checkpoint.
+    redis.call('HSET', term_key, 'saved', redis.call('HMGET', term_key, 'saved')[1])
+  end
+end
