@@ -2,6 +2,7 @@
 //!
 //! This folder reaches a store only through its record session, and takes no part in an election.
 
+mod checkpoint;
 pub(crate) mod crontab;
 mod entries;
 mod failed_runs;
@@ -22,10 +23,13 @@ pub(crate) mod value;
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 pub(crate) use failed_runs::FailedRuns;
 pub use groups::{group_status, groups, history};
+#[cfg(feature = "cli")]
+pub(crate) use monitoring::shard_checkpoints;
 pub use snapshot::{GroupStatus, History};
 pub use standby::Standby;
 #[cfg(feature = "runner")]
 pub(crate) use {
+    checkpoint::SavedCheckpoint,
     groups::GroupKeyList,
     monitoring::{
         forget_records, has_shards, job_histories, job_statuses, machine_seen, read_roster, recent_history,

@@ -5,7 +5,7 @@ use super::snapshot::GroupSnapshot;
 use crate::base::text::counted;
 use crate::election::store::group_in;
 use crate::election::{self, GroupKind, keys};
-use crate::records;
+use crate::records::{self, SavedCheckpoint};
 use crate::redis::{CallError, ErrorCode};
 use crate::runner::diagnosis::action::QueueAction;
 use crate::runner::{Error, GroupOrphans};
@@ -20,10 +20,19 @@ impl Monitor {
     // Public only for the integration tests.
     #[doc(hidden)]
     pub fn forget(&self, name: &str) -> Result<Vec<String>, Error> {
+        self.forget_announcing(name, |_| {})
+    }
+
+    /// Like [`forget`](Self::forget). Before it deletes anything, `announce` gets the checkpoints that will go.
+    pub(crate) fn forget_announcing(
+        &self,
+        name: &str,
+        announce: impl FnOnce(&[SavedCheckpoint]),
+    ) -> Result<Vec<String>, Error> {
         let in_use = |uses: &str| Error::options(format!("group {name:?} is still in use: it has {uses}"));
         let mut snapshot = match self.snapshot_of(name) {
             Ok(snapshot) => snapshot,
-            Err(error) => return self.forget_beside_data(name, error).map_err(Error::looked_up),
+            Err(error) => return self.forget_beside_data(name, error, announce).map_err(Error::looked_up),
         };
         let group = &mut snapshot.groups[0];
         let has_queues = group.status.kind == Some(GroupKind::Queue) || !group.queues.is_empty();
@@ -48,7 +57,11 @@ impl Monitor {
                 return Err(in_use("a line in the crontab of a live instance"));
             }
         }
-        let shards = records::forget_records(self.store(), name, lease);
+        let mut checkpoints = 0;
+        let shards = records::forget_records(self.store(), name, lease, |found| {
+            checkpoints = found.len();
+            announce(found);
+        });
         let shards =
             shards.map_err(Error::looked_up)?.ok_or_else(|| in_use("a lease that has yet to expire"))?;
         let mut tasks = 0;
@@ -59,8 +72,12 @@ impl Monitor {
             client.inspector().forget_group()?;
         }
         let schedules = group.queues.values().flatten().map(|queue| queue.details.schedules.len()).sum();
-        let counts =
-            [(shards, group.shard_noun()), (group.queues.len(), "empty queue"), (schedules, "schedule")];
+        let counts = [
+            (shards, group.shard_noun()),
+            (checkpoints, "checkpoint"),
+            (group.queues.len(), "empty queue"),
+            (schedules, "schedule"),
+        ];
         let parts =
             counts.into_iter().filter(|(count, _)| *count > 0).map(|(count, noun)| counted(count, noun));
         let is_only_a_lock = group.status.has_foreign_holder() && group.status.kind.is_none();
@@ -70,7 +87,12 @@ impl Monitor {
     }
 
     /// Forgets a group that cannot be read because the user has given its lease key another type. Otherwise returns the error.
-    fn forget_beside_data(&self, name: &str, error: election::Error) -> Result<Vec<String>, election::Error> {
+    fn forget_beside_data(
+        &self,
+        name: &str,
+        error: election::Error,
+        announce: impl FnOnce(&[SavedCheckpoint]),
+    ) -> Result<Vec<String>, election::Error> {
         if self.store().lease_prefix().is_none() || CallError::code_in(&error) != Some(ErrorCode::WrongType) {
             return Err(error);
         }
@@ -78,7 +100,7 @@ impl Monitor {
         if self.groups()?.iter().all(|listed| listed.lease.key != group.lease()) {
             return Ok(Vec::new());
         }
-        records::forget_records(self.store(), name, group.lease())?.ok_or(error)?;
+        records::forget_records(self.store(), name, group.lease(), announce)?.ok_or(error)?;
         Ok(vec!["its history".to_owned()])
     }
 }

@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use std::marker::PhantomData;
 use std::time::SystemTime;
 
+use super::checkpoint::SavedCheckpoint;
 use super::crontab::{CatalogEntry, CrontabMachine, Edition, Loads, MachineFailure, Refusal};
 use super::entries::{RunRecord, TermFailure, TermRecord};
 use super::failed_runs::FailedRuns;
@@ -47,6 +48,8 @@ fields! { of_group:
     /// When the lease was last renewed, in Unix seconds. Only a group with runs has it.
     RENEWED: u64 = "renewed",
     TERMS: u64 = "terms",
+    /// Describes the field `checkpoint`, which has the user's data and must not be declared here.
+    SAVED: SavedCheckpoint = "saved",
     /// Only strict mode sets it.
     REPLICAS: u64 = "replicas",
 

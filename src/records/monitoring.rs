@@ -3,15 +3,17 @@
 use std::borrow::Cow;
 use std::time::{Duration, SystemTime};
 
+use super::checkpoint::SavedCheckpoint;
 use super::fields;
 use super::groups::{group_status, history, read};
 use super::roster::Roster;
 use super::snapshot::{GroupStatus, History};
-use super::store::{RawRecord, lend_records};
+use super::store::{RawRecord, RecordSession, lend_records};
 use super::streak::FailedTerms;
 use crate::election::store::{LeaseStore, RedisStore, group_in};
 use crate::election::{Error, ShardInspection, instance_name, keys};
 use crate::lua::constants::RING_SIZE;
+use crate::redis::CallError;
 
 /// How many shards one pipeline reads.
 const BATCH: usize = 500;
@@ -145,12 +147,39 @@ pub(crate) fn machine_seen(store: &impl LeaseStore, job: &GroupStatus) -> Option
     roster.has_job(job.label()).then_some(roster.seen)
 }
 
+/// The checkpoint of each of these shards, in the same order.
+#[cfg(feature = "cli")]
+pub(crate) fn shard_checkpoints(
+    store: &impl LeaseStore,
+    group: &str,
+    shards: &[ShardInspection],
+) -> Result<Vec<Option<SavedCheckpoint>>, Error> {
+    let leases = Vec::from_iter(shards.iter().map(|shard| shard.key.as_str()));
+    read_checkpoints(&mut *lend_records(store)?, &leases)
+        .map_err(|error| Error::reading("list the shards of", group, error))
+}
+
+/// The leases must be in one slot.
+fn read_checkpoints(
+    session: &mut dyn RecordSession,
+    leases: &[&str],
+) -> Result<Vec<Option<SavedCheckpoint>>, CallError> {
+    let mut checkpoints = Vec::with_capacity(leases.len());
+    for leases in leases.chunks(BATCH) {
+        let keys = Vec::from_iter(leases.iter().map(|lease| keys::term(lease)));
+        let records = session.read_hashes(&keys, &[fields::SAVED.name.into()])?;
+        checkpoints.extend(records.iter().map(|record| record.get(fields::SAVED)));
+    }
+    Ok(checkpoints)
+}
+
 /// Deletes the records of the group or job with this lease key, and those of its shards. Returns how many shards it had, or
-/// `None` if it has met a lease or a member.
+/// `None` if it has met a lease or a member. `announce` first gets the checkpoints that this deletes.
 pub(crate) fn forget_records(
     store: &impl LeaseStore,
     name: &str,
     lease: &str,
+    announce: impl FnOnce(&[SavedCheckpoint]),
 ) -> Result<Option<usize>, Error> {
     let mut session = lend_records(store)?;
     let failed = |error| Error::reading("forget", name, error);
@@ -165,7 +194,11 @@ pub(crate) fn forget_records(
     if records.iter().any(|record| record.holder.is_some()) {
         return Ok(None);
     }
-    for lease in [lease].into_iter().chain(shards.iter().map(String::as_str)) {
+    let leases = Vec::from_iter([lease].into_iter().chain(shards.iter().map(String::as_str)));
+    let checkpoints = read_checkpoints(&mut *session, &leases).map_err(failed)?;
+    announce(&Vec::from_iter(checkpoints.into_iter().flatten()));
+
+    for lease in leases {
         if !session.forget(lease).map_err(failed)? {
             return Ok(None);
         }

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use super::checkpoint::SavedCheckpoint;
 use super::entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 use super::fields::{self, Output};
 use super::job_state::JobState;
@@ -40,6 +41,7 @@ pub struct GroupStatus {
     pub(crate) failed_terms: Option<FailedTerms>,
     pub(crate) rejected_terms: Option<FailedTerms>,
     pub(crate) unstable_terms: Option<FailedTerms>,
+    pub(crate) checkpoint: Option<SavedCheckpoint>,
     /// How many terms have been recorded, which is the number of the latest.
     pub(crate) term_count: u64,
     /// Whether the last leader used strict mode.
@@ -178,6 +180,7 @@ impl RawRecord {
             overrun_since: self.overrun_of(token),
             rejected_terms: self.get(fields::REJECTED),
             unstable_terms: self.get(fields::UNSTABLE),
+            checkpoint: self.get(fields::SAVED),
             term_count: self.get(fields::TERMS).unwrap_or(0),
             is_strict: self.text(fields::REPLICAS).is_some(),
             last_failure: self.get(fields::FAILURE),

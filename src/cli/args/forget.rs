@@ -2,6 +2,7 @@
 
 pub(super) const NOTES: &str = "\
 Deletes the group's history, schedules and pauses, and with them its problems.
+It also deletes the checkpoints of its leaders, so a later one starts over.
 Its fencing tokens keep increasing if it returns. One job of a crontab is
 GROUP/JOB. Scans the database, so the Redis user needs +scan.
 

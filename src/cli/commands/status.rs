@@ -8,12 +8,12 @@ use crate::base::text::{prefix_hint, shell_option, span, with_prefix_flag};
 use crate::cli::args::StatusOptions;
 use crate::cli::output::crontab::{CrontabView, machine_state};
 use crate::cli::output::group_status::{
-    may_be_service, outcome, standby_count, status_json, timestamp, until_due,
+    describe_checkpoints, may_be_service, outcome, standby_count, status_json, timestamp, until_due,
 };
 use crate::cli::output::{CliError, Format, Layout, print_all, report};
 use crate::election::{GroupKind, RedisStore, inspect_shards, instance_name, keys};
 use crate::jobs::crontab::read_crontab;
-use crate::records::{GroupStatus, RunOutcome, Standby, group_status, read_roster};
+use crate::records::{GroupStatus, RunOutcome, Standby, group_status, read_roster, shard_checkpoints};
 use crate::runner::Monitor;
 
 const CHECK_FAILED: u8 = 3;
@@ -156,6 +156,10 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
     }
     fields.extend(status.leader_since.map(|since| ("since", past(since))));
     fields.extend(lease.leader.as_ref().and_then(|leader| Some(("metadata", leader.metadata.clone()?))));
+    // The label "checkpoint" would not fit the column.
+    fields.extend(
+        checkpoint_text(store, status, has_jobs).map(|text| ("progress", format!("checkpoint of {text}"))),
+    );
     if let Some(failure) = &status.last_failure {
         fields.push(("failed", format!("{} on {}", past(failure.at), instance_name(&failure.instance))));
         fields.push(("error", failure.error.clone()));
@@ -201,6 +205,17 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
     let mut lines = Layout::of_stdout().fields(NAME_WIDTH, &fields);
     lines.extend(crontab.into_iter().flat_map(crontab_tables));
     lines
+}
+
+/// The size and age of the group's checkpoint, or of those of its shards. A crontab's jobs have none.
+fn checkpoint_text(store: &RedisStore, status: &GroupStatus, has_jobs: bool) -> Option<String> {
+    if status.kind != Some(GroupKind::Shards) || has_jobs {
+        return describe_checkpoints(status.checkpoint.as_slice(), status.now);
+    }
+    let group = status.label();
+    let read = inspect_shards(store, group).and_then(|found| shard_checkpoints(store, group, &found.shards));
+    let checkpoints = read.inspect_err(|error| report(&error.to_string())).ok()?;
+    describe_checkpoints(&Vec::from_iter(checkpoints.into_iter().flatten()), status.now)
 }
 
 fn holder_text(status: &GroupStatus, value: &str) -> String {

@@ -5,11 +5,11 @@ use std::time::SystemTime;
 
 use super::json::JsonObject;
 use super::time::utc_time;
-use crate::base::text::span;
+use crate::base::text::{counted, span};
 use crate::base::unix_us;
 use crate::election::GroupKind;
 use crate::jobs::JobControl;
-use crate::records::{GroupStatus, RunOutcome, RunRecord, Standby, TermFailure};
+use crate::records::{GroupStatus, RunOutcome, RunRecord, SavedCheckpoint, Standby, TermFailure};
 
 pub(crate) fn status_json(status: &GroupStatus) -> String {
     let leader = status.lease.leader.as_ref();
@@ -34,6 +34,8 @@ pub(crate) fn status_json(status: &GroupStatus) -> String {
         .field("metadata", leader.and_then(|leader| leader.metadata.as_deref()))
         .field("standbys", Vec::from_iter(status.standbys.iter().map(standby_json)))
         .field("last_failure", status.last_failure.as_ref().map(failure_json))
+        .field("checkpoint_bytes", status.checkpoint.map(|it| it.bytes))
+        .field("checkpoint_saved_us", status.checkpoint.map(|it| unix_us(it.at)))
         .end()
 }
 
@@ -51,6 +53,16 @@ fn standby_json(standby: &Standby) -> JsonObject {
         .field("last_seen_us", unix_us(standby.last_seen))
         .field("priority", standby.priority)
         .field("failed", standby.has_failed)
+}
+
+/// For example `12 bytes, saved 3s ago`. For several, it gives their total size and the oldest. `None` if there is none.
+pub(crate) fn describe_checkpoints(checkpoints: &[SavedCheckpoint], now: SystemTime) -> Option<String> {
+    let age = span(checkpoints.iter().map(|it| it.at).min()?, now);
+    let size = counted(checkpoints.iter().map(|it| it.bytes).sum::<u64>(), "byte");
+    Some(match checkpoints.len() {
+        1 => format!("{size}, saved {age} ago"),
+        count => format!("{size} in {}, the oldest saved {age} ago", counted(count, "shard")),
+    })
 }
 
 /// The number of standbys. A full list may leave some out.

@@ -41,8 +41,10 @@ impl Snapshot {
         } else {
             "it is"
         };
-        let offer =
-            format!("If {subject} gone for good, run {forget} to delete its history, schedules and pauses.");
+        let checkpoint = if group.status.checkpoint.is_some() { "checkpoint, " } else { "" };
+        let offer = format!(
+            "If {subject} gone for good, run {forget} to delete its {checkpoint}history, schedules and pauses."
+        );
         if problem.command.is_some() {
             // The last sentence introduces that command.
             let at = problem.advice.rfind(". ").map_or(0, |end| end + 2);

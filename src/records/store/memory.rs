@@ -5,7 +5,7 @@ use crate::base::unix_us;
 use crate::election::Group;
 use crate::election::model::Answer;
 use crate::election::store::{MemoryState, MemoryStore};
-use crate::records::fields::{HOLDER, REVISION, TOKEN};
+use crate::records::fields::{HOLDER, REVISION, SAVED, TOKEN};
 use crate::redis::CallError;
 
 impl RecordSession for MemoryStore {
@@ -86,6 +86,7 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
     if let Some(term) = keys.term.as_ref().filter(|term| term.token > 0) {
         fields.extend([TOKEN.set(term.token), HOLDER.set(term.holder.to_string())]);
     }
+    fields.extend(keys.checkpoint.as_ref().map(|it| (SAVED.name.into_owned(), it.summary())));
     let remaining = if let Answer::Held(lease) = keys.look_at_parking(now) { lease.remaining } else { None };
     let time = Some(unix_us(state.date(lease)));
     RawRecord { time, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }

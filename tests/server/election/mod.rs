@@ -1,6 +1,7 @@
 //! Elections and shards, through the library.
 
 mod callbacks;
+mod checkpoint_commands;
 mod checkpoints;
 mod combinations;
 mod deadlines;

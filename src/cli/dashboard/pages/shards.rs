@@ -10,6 +10,8 @@ use crate::cli::dashboard::problems::{self, ProblemRow, Tone};
 use crate::cli::dashboard::source::Source;
 use crate::cli::dashboard::text;
 use crate::cli::output::crontab::CrontabView;
+use crate::cli::output::group_status::describe_checkpoints;
+use crate::records::shard_checkpoints;
 
 #[derive(Template)]
 #[template(path = "shards.html", config = "src/cli/dashboard/askama.toml")]
@@ -19,6 +21,8 @@ struct ShardsPage<'a> {
     problems: Vec<ProblemRow>,
     /// By instance id. The unheld shards are under `None`.
     holders: BTreeMap<Option<&'a str>, HolderRow<'a>>,
+    /// The shards that have a checkpoint, each with its size and age.
+    checkpoints: Vec<(&'a str, String)>,
 }
 
 struct HolderRow<'a> {
@@ -55,5 +59,11 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         let absent = row(Tone::Critical, if holder.is_some() { "Gone" } else { "Unheld" });
         holders.entry(holder).or_insert(absent).shards.push(&shard.name);
     }
-    Ok(render("200 OK", &ShardsPage { frame, name, problems, holders }))
+
+    let now = snapshot.groups[0].status.now;
+    let saved = found.shards.iter().zip(shard_checkpoints(source.store(), name, &found.shards)?);
+    let checkpoints = saved
+        .filter_map(|(shard, it)| Some((&*shard.name, describe_checkpoints(it.as_slice(), now)?)))
+        .collect();
+    Ok(render("200 OK", &ShardsPage { frame, name, problems, holders, checkpoints }))
 }
