@@ -13,8 +13,8 @@ macro_rules! pages {
 }
 
 pages! {
-    blocking callbacks command_line command_reference crontab dashboard design dispatching election
-    election_reference every failover fenced_writes from_go glossary guarantees inspecting keys library
+    blocking callbacks checkpoints command_line command_reference crontab dashboard design dispatching
+    election election_reference every failover fenced_writes from_go glossary guarantees inspecting keys library
     lifecycle monitoring options performance periodic problems production rate_limits redis replacing_your_lock
     schedule_reference schedulers sentinel_reference shards strict tasks testing unique workers workflows
 }

@@ -18,6 +18,7 @@ pub(crate) mod programs {
     pub(super) mod periodic;
     pub(super) mod probe;
     pub(super) mod queues;
+    pub(super) mod relay;
     pub(super) mod retries;
     pub(super) mod select;
     pub(crate) mod stored_schedules;
@@ -92,6 +93,7 @@ fn run_program(name: &str) -> Result<(), Box<dyn Error>> {
         "periodic" => programs::periodic::main(),
         "probe" => programs::probe::main(),
         "queues" => programs::queues::main(),
+        "relay" => programs::relay::main(),
         "retries" => programs::retries::main(),
         "select" => programs::select::main(),
         "stored_schedules" => programs::stored_schedules::main(),
@@ -343,4 +345,21 @@ fn the_full_task_program_runs_all_but_the_cancelled_task() {
     let printed = run_until("tasks_in_full", &server.url(), &texts);
     assert!(printed.contains("leader: true") && !printed.contains("nobody"), "{printed}");
     assert_eq!(server.command(&["XLEN", "example:queue"]).int(), 0);
+}
+
+#[test]
+fn a_second_relay_goes_on_where_the_first_has_stopped() {
+    let (server, folder) = (Server::start(), tempfile::tempdir().expect("a temporary directory"));
+    let output = |offset: u64| folder.path().join(format!("outbox/{offset:020}"));
+    for (log, offset, line) in [("one\ntw", 0, "one\n"), ("one\ntwo\n", 4, "two\n")] {
+        fs::write(folder.path().join("events.log"), log).expect("a file");
+        let relay = Process::capture(command_of("relay", &server.url()).current_dir(&folder));
+        wait_until(|| output(offset).exists());
+        relay.signal(Signal::TERM);
+        output_of(relay);
+
+        assert_eq!(fs::read_to_string(output(offset)).expect("a file"), line);
+        fs::remove_file(output(offset)).expect("a file");
+        assert_eq!(fs::read_dir(folder.path().join("outbox")).expect("a folder").count(), 0);
+    }
 }
