@@ -50,6 +50,8 @@ pub(super) struct Figures {
     /// How many writes the fence refused, and how many leaders resigned because their token was too low.
     pub(super) refused_writes: u64,
     pub(super) resignations: u64,
+    /// How many checkpoints were confirmed.
+    pub(super) checkpoints: u64,
     /// How often a primary was replaced.
     pub(super) failovers: u64,
     /// How many replicas were added.
@@ -227,6 +229,7 @@ impl Figures {
         self.made_way += other.made_way;
         self.refused_writes += other.refused_writes;
         self.resignations += other.resignations;
+        self.checkpoints += other.checkpoints;
         self.failovers += other.failovers;
         self.replacements += other.replacements;
         self.counted_failovers += other.counted_failovers;
@@ -254,6 +257,9 @@ impl fmt::Display for Figures {
         }
         if self.refused_writes > 0 {
             write!(f, "; {} writes refused, {} leaders resigned", self.refused_writes, self.resignations)?;
+        }
+        if self.checkpoints > 0 {
+            write!(f, "; {} checkpoints", self.checkpoints)?;
         }
         if self.failovers > 0 {
             write!(f, "; {} failovers, {} holds", self.failovers, self.holds)?;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::plan::{Nanos, PacketFaults, Settings};
 use crate::base::Instant;
+use crate::election::leadership::KnownCheckpoint;
 use crate::election::model::{Action, Group, Hold, InstanceId, LeaseOperation, LeaseScript, Reason};
 use crate::election::rules::machine::{Input, Machine};
 use crate::election::store::evaluation::Evaluation;
@@ -50,6 +51,7 @@ pub(super) struct Instance {
     pub(super) seen: u64,
     /// The highest of those that it must take for a term.
     pub(super) known_term: u64,
+    pub(super) checkpoint: KnownCheckpoint,
     /// The number of requests since this time.
     pub(super) sends: (u64, Nanos),
     pub(super) work: Option<Work>,
@@ -201,6 +203,7 @@ impl Instance {
             switches: VecDeque::new(),
             seen: 0,
             known_term: 0,
+            checkpoint: KnownCheckpoint::default(),
             sends: (0, 0),
             work: None,
             reader: None,
@@ -250,6 +253,12 @@ impl Instance {
         if let (LeaseScript::Release { reason, .. }, Some(demotion)) = (&mut script, self.last_demotion) {
             *reason = demotion.reason.as_str();
         }
+        let checkpoint = match script {
+            LeaseScript::Renew { token } | LeaseScript::Restore { token, .. } => {
+                self.checkpoint.of_term(token)
+            }
+            _ => None,
+        };
         let timing = &self.settings.timing;
         LeaseOperation {
             group: self.group.clone(),
@@ -257,7 +266,7 @@ impl Instance {
             ttl: timing.ttl,
             strict: timing.strict,
             script,
-            checkpoint: None,
+            checkpoint,
         }
     }
 

@@ -258,5 +258,6 @@ impl<C: Chance> World<'_, C> {
         self.checker.term_lost = true;
         self.servers.nodes[node].server.has_dropped_keys = true;
         self.serve(node, Cause::Outside, |server, _| what(&mut server.keys));
+        self.note_checkpoint_loss();
     }
 }

@@ -1,5 +1,6 @@
 //! A world in virtual time: instances, a network, a server and the faults of a plan, one event after the other.
 
+mod checkpoints;
 mod clean_up;
 mod commands;
 mod faults;
@@ -29,6 +30,7 @@ use crate::election::rules::machine::Input;
 use crate::election::store::GroupKeys;
 use crate::election::store::evaluation::ReplicaWait;
 use crate::redis::{CallError, ErrorClass, Outcome};
+use checkpoints::Checkpoints;
 use go::Go;
 use lockouts::LockedOutJob;
 use register::Register;
@@ -229,6 +231,7 @@ pub(super) struct World<'a, C> {
     /// When standbys have answered a leader that was locked out.
     volunteered_at: Vec<Nanos>,
     register: Register,
+    checkpoints: Checkpoints,
     checker: Checker,
     /// A line for each event, if they are recorded.
     trace: Option<Vec<String>>,
@@ -261,6 +264,7 @@ pub(super) fn run(plan: &Plan, chance: &mut impl Chance, traced: bool) -> RunRes
         go,
         volunteered_at: Vec::new(),
         register: Register::default(),
+        checkpoints: Checkpoints::default(),
         checker: Checker::new(plan),
         trace: traced.then(Vec::new),
     };

@@ -121,6 +121,12 @@ impl<C: Chance> World<'_, C> {
             Ask::Ours(call) => format!("server {node}: {} {:?} -> {result:?}", packet.who, call.script),
             Ask::Go(ask) => format!("server {node}: Go {ask:?} -> {result:?}"),
         });
+        if let (Ask::Ours(call), Ok(ScriptReply { answer: Answer::Renewed { .. }, .. })) =
+            (&packet.ask, &result)
+            && bug.is_none()
+        {
+            self.note_renewed_checkpoint(node, call);
+        }
         if let (Ask::Ours(call), Ok(ScriptReply { answer: Answer::Released, .. })) = (&packet.ask, &result)
             && let LeaseScript::Release { token, .. }
             | LeaseScript::FollowUp(FollowUpScript::Announce { token }) = &call.script

@@ -40,6 +40,7 @@ impl<C: Chance> World<'_, C> {
 
     /// A program that calls `check_token` reports a refusal. Any other does not notice it.
     pub(super) fn write(&mut self, who: usize, token: u64) {
+        self.use_checkpoint(who, token);
         let highest = self.register.highest.max(token);
         self.register.highest = highest;
         if token < highest {
@@ -50,7 +51,7 @@ impl<C: Chance> World<'_, C> {
         }
     }
 
-    fn checks_token(&self, who: usize) -> bool {
+    pub(super) fn checks_token(&self, who: usize) -> bool {
         self.plan.checks_token >> who & 1 == 1
     }
 

@@ -204,6 +204,7 @@ impl<C: Chance> World<'_, C> {
         self.note(|| format!("server {chosen} becomes the primary"));
         let replaced = self.servers.primary;
         self.servers.promote(chosen, self.now);
+        self.note_checkpoint_loss();
         self.expire_lease(chosen);
         self.note_prolonged_lease(replaced);
         let plan = &self.plan.faults[fault];
@@ -228,6 +229,7 @@ impl<C: Chance> World<'_, C> {
         };
         if node != self.servers.primary || self.may_lose_count() {
             self.servers.nodes[node].server.keys = self.servers.nodes[node].past(*steps);
+            self.note_checkpoint_loss();
         }
         self.note(|| format!("server {node} comes back"));
         self.come_up(node);

@@ -6,6 +6,7 @@ use super::super::instance::{Demotion, Duties, JobCondition, LastEvent, Proof, R
 use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
 use crate::base::Instant;
+use crate::election::leadership::KnownCheckpoint;
 use crate::election::model::{Action, Answer, InstanceId, Reason};
 use crate::election::rules::machine::{Effect, Input, Machine, Moment, Participant, UserCodeState};
 
@@ -33,6 +34,7 @@ impl<C: Chance> World<'_, C> {
         (it.started_at, it.awake_at, it.driver_at, it.last_event) = (now, now, now, LastEvent::Nothing);
         (it.last_demotion, it.request, it.seen) = (None, None, 0);
         it.known_term = 0;
+        it.checkpoint = KnownCheckpoint::default();
         it.concluded = None;
         self.set_alarm(who);
     }
