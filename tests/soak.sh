@@ -39,6 +39,7 @@ every        7  `every` has one success in each period, through kills, deploys, 
 logins       7  `every` and tasks while tokens expire, with and without `valid_for`, on one server, on Sentinel and on a cluster
 lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can
 fenced       4  fences in Redis, Postgres and (but for --short) PgBouncer, MariaDB and SQLite, through kills, hangs and failovers; needs apt
+relay       10  three relays of the guide keep their checkpoint through stops, kills, pauses, restarts of Redis and failovers
 recipes      2  recipes of the guide with Postgres, ureq and tiny_http, and a program that exits in `on_demote`; needs apt
 old-locks    3  rolling deploys from redis-py and (but for --short) rslock, and back; installs both
 prefix       1  the server tests of the election again, under a lease prefix and its ACL
@@ -115,15 +116,16 @@ run() {
         fi
         ;;
     prefix)
-        # The first of the skipped tests choose their own prefixes. Two start a task runner, and one lists a lease without a record.
+        # The first of the skipped tests choose their own prefixes. Three start a task runner, and one lists a lease without a record.
         SOAK_FULL=0 TEST_LEASE_PREFIX=app: cargo test --test server -- --include-ignored election:: --skip lease_prefix:: \
-            --skip groups_shows_each_kind --skip standbys_of_run_and_of_task_runners --skip a_read_only_user_lists_the_groups
+            --skip groups_shows_each_kind --skip standbys_of_run_and_of_task_runners --skip leader_of_a_task_runner \
+            --skip a_read_only_user_lists_the_groups
         ;;
     every)
         type -P faketime >/dev/null || tests/scripts/install_packages.sh faketime
         soak every::
         ;;
-    timing | tasks | schedules | limits | lockouts | logins | shards | problems) soak "$1::" --skip upgrade:: ;;
+    timing | tasks | schedules | limits | lockouts | logins | relay | shards | problems) soak "$1::" --skip upgrade:: ;;
     # The three set-ups run side by side.
     chaos) cargo test --profile "$profile" --test soak -- --test-threads=3 --nocapture chaos:: --skip maintenance:: ;;
     maintenance) cargo test --test soak -- --nocapture chaos::maintenance:: ;;

@@ -14,6 +14,7 @@ mod logins;
 mod monitoring;
 mod old_locks;
 mod problems;
+mod relay;
 mod run_command;
 mod schedules;
 mod shards;

@@ -12,6 +12,7 @@ use harness::replicas::{Replicas, ok};
 use harness::warnings::warnings;
 use harness::{CAP, Cluster, Sentinels, Server, in_own_process, prefix, wait_until};
 use taskrunner::election::{Elector, ErrorKind, Leadership, MemoryStore, RenewErrorPolicy, Shards};
+use taskrunner::runner::TaskRunner;
 
 const LIMIT: usize = 64 << 10;
 
@@ -122,6 +123,17 @@ fn a_run_of_every_reads_what_the_last_run_has_saved() {
     let _elector = builder.start().expect("good options");
     assert_eq!(reads.recv_timeout(CAP), Ok(None));
     assert_eq!(reads.recv_timeout(CAP), Ok(Some("done".to_owned())));
+}
+
+#[test]
+fn the_leader_of_a_task_runner_reads_what_the_last_one_has_saved() {
+    let server = Server::start();
+    for expected in [None, Some("17")] {
+        let runner = TaskRunner::builder(server.url(), "shop").start().expect("good options");
+        let term = leads(runner.elector());
+        assert_eq!(read(&term).as_deref(), expected);
+        save(&term, "17");
+    }
 }
 
 #[test]
