@@ -51,6 +51,10 @@ impl EtcdGroup {
         group
     }
 
+    pub(crate) fn address(&self) -> &str {
+        self.url.trim_start_matches("http://")
+    }
+
     /// Replaces the leader. Returns the milliseconds from the signal to the next leader's line.
     pub(crate) fn replace_leader(&mut self) -> f64 {
         let (mut leader, stopped_at) = (self.candidates.pop_front().expect("a leader"), unix_ms());

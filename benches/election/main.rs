@@ -10,6 +10,7 @@ mod at_rest;
 mod attempt;
 mod blocking;
 mod candidate;
+mod checkpoint;
 mod elector;
 mod etcd;
 mod failing_shards;
@@ -26,7 +27,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 type Measure = fn(quick: bool);
 
-const PARTS: [(&str, Measure); 9] = [
+const PARTS: [(&str, Measure); 10] = [
     ("is_leader", is_leader::measure),
     ("handover", leader_change::measure_handovers),
     ("programs", leader_change::measure_programs),
@@ -34,6 +35,7 @@ const PARTS: [(&str, Measure); 9] = [
     ("takeover", leader_change::measure_takeovers),
     ("at_rest", at_rest::measure),
     ("attempt", attempt::measure),
+    ("checkpoint", checkpoint::measure),
     ("shards", shards::measure),
     ("failing_shards", failing_shards::measure),
 ];
