@@ -36,8 +36,6 @@ use super::model::{
     LeaseScript, look,
 };
 use crate::base::{Instant, defer_on_this_thread, log};
-#[cfg(test)]
-pub(crate) use checkpoint::KnownCheckpoint;
 pub(crate) use common::CommonState;
 pub use event::Event;
 pub use fence::Fence;

@@ -19,7 +19,9 @@ mod strictness;
 mod term;
 
 pub(crate) use answer::{Answer, HeldLease, JobAnswer, NO_EXPIRY_ADVICE, PARKED_PREFIX, ScriptReply};
-pub(crate) use checkpoint::{Checkpoint, CheckpointValue, CheckpointVersion, MAX_CHECKPOINT_BYTES};
+pub(crate) use checkpoint::{
+    Checkpoint, CheckpointValue, CheckpointVersion, KnownCheckpoint, MAX_CHECKPOINT_BYTES,
+};
 pub use error::{Error, ErrorKind, Operation, WorkResult};
 pub use event::{Demotion, Reason};
 pub(crate) use group::{Group, InstanceId, holder_text, instance_name, name_in};

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use super::plan::{Nanos, PacketFaults, Settings};
 use crate::base::Instant;
-use crate::election::leadership::KnownCheckpoint;
-use crate::election::model::{Action, Group, Hold, InstanceId, LeaseOperation, LeaseScript, Reason};
+use crate::election::model::{
+    Action, Group, Hold, InstanceId, KnownCheckpoint, LeaseOperation, LeaseScript, Reason,
+};
 use crate::election::rules::machine::{Input, Machine};
 use crate::election::store::evaluation::Evaluation;
 

@@ -1,6 +1,6 @@
 //! The value that a leader leaves for its successors.
 //!
-//! The store orders the writes. This file remembers the latest one, so that the driver's renewals notice its loss and
+//! The store orders the writes. The instance remembers the latest one, so that the driver's renewals notice its loss and
 //! put it back.
 
 use std::sync::Arc;
@@ -211,50 +211,6 @@ impl SharedState {
     }
 
     pub(crate) fn has_checkpoint(&self) -> bool {
-        self.lock().checkpoint.latest.is_some()
-    }
-}
-
-/// What an instance knows of the checkpoint. It outlasts a term, since a restart of Redis often ends that.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct KnownCheckpoint {
-    latest: Option<Arc<Checkpoint>>,
-    /// The last term that has read or saved.
-    token: u64,
-    /// How many saves have begun.
-    saves: u64,
-}
-
-impl KnownCheckpoint {
-    pub(crate) fn of_term(&self, token: u64) -> Option<Arc<Checkpoint>> {
-        self.latest.clone().filter(|_| self.token == token)
-    }
-
-    pub(crate) fn next_version(&mut self, token: u64) -> CheckpointVersion {
-        self.saves += 1;
-        CheckpointVersion { token, number: self.saves }
-    }
-
-    /// Notes what the term with this token has read or saved, and returns the checkpoint from which it goes on.
-    pub(crate) fn note(&mut self, token: u64, stored: Option<Arc<Checkpoint>>) -> Option<Arc<Checkpoint>> {
-        if token < self.token {
-            return stored;
-        }
-        // Tokens can fall after a loss of data. So another term's checkpoint may be newer, whatever its version says.
-        let is_comparable = token == self.token
-            || self
-                .latest
-                .as_ref()
-                .zip(stored.as_ref())
-                .is_none_or(|(own, other)| own.version.token == other.version.token);
-        if !(is_comparable && self.is_newer_than(stored.as_deref())) {
-            self.latest = stored;
-        }
-        self.token = token;
-        self.latest.clone()
-    }
-
-    fn is_newer_than(&self, stored: Option<&Checkpoint>) -> bool {
-        self.latest.as_ref().map(|it| it.version) > stored.map(|it| it.version)
+        self.lock().checkpoint.exists()
     }
 }

@@ -25,12 +25,12 @@ use crossbeam_channel::{Receiver, Sender, bounded, never};
 #[cfg(loom)]
 use loom::sync::{Condvar, Mutex, MutexGuard};
 
-use super::checkpoint::KnownCheckpoint;
 use super::heartbeat::{Heartbeat, HeartbeatWarning};
 use super::{CommonState, Leadership, Ownership};
 use crate::base::{BlockingCalls, CallStage, Instant, caught, log, process_id};
 use crate::election::model::{
-    Answer, Error, ErrorKind, Group, Hold, InstanceId, LeaseOperation, Measurements, Reason, Role, Status,
+    Answer, Error, ErrorKind, Group, Hold, InstanceId, KnownCheckpoint, LeaseOperation, Measurements, Reason,
+    Role, Status,
 };
 use crate::redis::CallError;
 

@@ -6,8 +6,7 @@ use super::super::instance::{Demotion, Duties, JobCondition, LastEvent, Proof, R
 use super::super::plan::{Conditions, MS, Nanos, millis, nanos};
 use super::{Event, SOON, World};
 use crate::base::Instant;
-use crate::election::leadership::KnownCheckpoint;
-use crate::election::model::{Action, Answer, InstanceId, Reason};
+use crate::election::model::{Action, Answer, InstanceId, KnownCheckpoint, Reason};
 use crate::election::rules::machine::{Effect, Input, Machine, Moment, Participant, UserCodeState};
 
 impl<C: Chance> World<'_, C> {

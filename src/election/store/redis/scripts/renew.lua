@@ -1,6 +1,7 @@
 -- Sets the lease's expiry again, if this id holds the lease with this token. Never creates a lease.
 -- KEYS: lease, term.
--- ARGV: id, token, ttl (ms); in strict mode also the longest ttl (ms) and the number of replicas.
+-- ARGV: id, token, ttl (ms); in strict mode also the longest ttl (ms) and the number of replicas. One further
+-- argument must have no effect, since verify_checkpoint.lua needs it.
 -- Returns 'renewed' or 'resign', the time that was left (ms), and what `describe_data_set` returns; 'vacant';
 -- or what includes/held.lua returns.
 --#include "../../../../lua/time.lua"
