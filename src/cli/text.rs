@@ -21,7 +21,13 @@ struct LineFeeds<R> {
 impl<R: Read> Read for LineFeeds<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
-            let (read, mut kept) = (self.input.read(buffer)?, 0);
+            let read = self.input.read(buffer)?;
+            // Most input has no CR, and searching for one is far quicker than the loop below.
+            if self.previous != b'\r' && !buffer[..read].contains(&b'\r') {
+                return Ok(read);
+            }
+
+            let mut kept = 0;
             for index in 0..read {
                 let byte = buffer[index];
                 if self.previous != b'\r' || byte != b'\n' {
