@@ -246,7 +246,7 @@ fn an_expression_that_debian_reads_differently_is_logged_at_the_start() {
         let builder = noting_due(&fixture).0.periodic("tick", &(), Schedule::cron("0 3 */1 * MON", "UTC"));
         let _runner = builder.start().expect("it starts");
         let found = warnings.lock().expect("no panic").join("\n");
-        assert!(found.contains("schedule \"tick\"") && found.contains("\"+MON\""), "{found}");
+        assert!(found.contains("schedule \"tick\"") && found.contains("\"0 3 */1 * +MON\""), "{found}");
     });
 }
 
