@@ -74,8 +74,9 @@ impl Leadership {
     /// Leaves up to 64 KiB for the later leaders of this group or shard, such as a position in a log. It replaces the
     /// last checkpoint.
     ///
-    /// After `Ok`, every later term reads this value or a newer one. The call waits until the replicas have it. If Redis
-    /// loses it all the same, this instance puts it back with its lease.
+    /// After `Ok`, every later term reads this value or a newer one, unless Redis loses it. The call waits until the replicas
+    /// that are in sync have it. After a loss, this instance puts it back with its lease. But if its term ends first, another
+    /// instance may read an older value, or none.
     ///
     /// It works for as long as the lease is held, so a clean-up can save after the term has ended. A loop therefore still
     /// needs [`check`](Self::check) or [`sleep`](Self::sleep).

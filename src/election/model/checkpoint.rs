@@ -35,6 +35,14 @@ impl Checkpoint {
         format!("{token} {number} {} {}", self.saved_at, self.value.0.len())
     }
 
+    /// The same value, with a version below all saves of this term. It differs only if an operator has lowered the token.
+    fn before_saves_of(self: Arc<Self>, token: u64) -> Arc<Self> {
+        if self.version.token <= token {
+            return self;
+        }
+        Arc::new(Self { version: CheckpointVersion { token, number: 0 }, ..Arc::unwrap_or_clone(self) })
+    }
+
     /// The reverse of [`summary`](Self::summary).
     pub(crate) fn parse(summary: &str, value: &[u8]) -> Option<Self> {
         let mut numbers = summary.split(' ').map(|word| word.parse().ok());
@@ -72,6 +80,7 @@ impl KnownCheckpoint {
         if token < self.token {
             return stored;
         }
+        let stored = stored.map(|stored| stored.before_saves_of(token));
         // Tokens can fall after a loss of data. So another term's checkpoint may be newer, whatever its version says.
         let is_comparable = token == self.token
             || self

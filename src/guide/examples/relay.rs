@@ -36,7 +36,8 @@ fn deliver(token: u64, offset: u64, line: &[u8]) -> io::Result<()> {
     let mut file = File::create(&draft)?;
     file.write_all(line)?;
     file.sync_all()?;
-    fs::rename(draft, format!("outbox/{offset:020}"))
+    fs::rename(draft, format!("outbox/{offset:020}"))?;
+    File::open("outbox")?.sync_all() // A power cut could otherwise undo the rename.
 }
 
 pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {

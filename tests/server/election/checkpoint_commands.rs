@@ -34,10 +34,13 @@ fn status_and_the_dashboard_show_a_checkpoint_without_reading_it_and_forget_dele
     assert!(
         (json["since_us"].as_u64()..=json["now_us"].as_u64()).contains(&json["checkpoint_saved_us"].as_u64())
     );
-    Dashboard::start(&server.url(), None, &[]).shows("/election?group=relay", &["13 bytes, saved "]);
+    let page =
+        Dashboard::start(&server.url(), None, &[]).shows("/election?group=relay", &["13 bytes, saved "]);
+    assert!(!page.text.contains(CONTENT), "{page:?}");
     server.command(&["ECHO", "all is read"]);
     for line in commands.take_while(|line| !line.contains("all is read")) {
-        assert!(!line.contains("\"checkpoint\""), "{line}");
+        let reads_whole_record = line.to_uppercase().contains("HGETALL") && line.contains(":term\"");
+        assert!(!line.contains("\"checkpoint\"") && !reads_whole_record, "{line}");
     }
 
     leader.stop().expect("it releases");

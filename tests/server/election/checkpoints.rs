@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use crossbeam_channel::unbounded;
 use harness::electors::{
-    LONG, MS, builder, expect_listeners, leads, long_lease, renews, renews_now, side_by_side, store_at,
-    term_of,
+    LONG, MS, builder, expect_listeners, leads, long_lease, renews_now, side_by_side, store_at, term_of,
 };
 use harness::replicas::{Replicas, ok};
 use harness::warnings::warnings;
@@ -237,16 +236,33 @@ fn a_save_waits_for_the_replica_and_delays_no_renewal() {
     }
 
     let busy = builder(&servers.master.url(), "busy")
+        .ttl(2000 * MS)
         .renew_error(RenewErrorPolicy::Retry)
         .start()
         .expect("good options");
     let term = leads(&busy);
-    thread::scope(|scope| {
-        scope.spawn(|| while term.check().and_then(|()| term.save_checkpoint("3")).is_ok() {});
-        renews(&busy, 2);
-        assert_eq!(busy.status().counters.demotions, 0);
-        term.step_down();
-    });
+    // This save stays in flight for longer than the lease lasts without a renewal.
+    servers.lag(0, LONG);
+    let saves = thread::spawn(move || term.save_checkpoint("3"));
+    let renewals = busy.status().counters.renewals;
+    wait_until(|| saves.is_finished());
+    assert!(busy.status().counters.renewals > renewals);
+    assert_eq!(busy.status().counters.demotions, 0);
+    saves.join().expect("no panic").expect("the silent replica stops counting");
+}
+
+#[test]
+fn a_checkpoint_from_a_term_with_a_larger_token_replaces_no_later_save() {
+    let server = Server::start();
+    let leader = start(&server.url());
+    let term = leads(&leader);
+    // An operator has lowered the group's token since this was saved.
+    let saved = format!("{} 1 1 3", term.token() + 1_000_000);
+    server.command(&["HSET", &term_of(leader.key()), "saved", &saved, "checkpoint", "old"]);
+
+    assert_eq!(read(&term).as_deref(), Some("old"));
+    save(&term, "new");
+    assert_eq!(read(&term).as_deref(), Some("new"));
 }
 
 #[test]
