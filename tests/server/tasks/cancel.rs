@@ -154,7 +154,7 @@ fn a_cancelled_task_is_neither_tried_again_nor_a_dead_letter_if_its_instance_has
         runs.recv_timeout(CAP).expect("it runs");
         // What `cancel` does, without the message.
         let cancelled = format!("{STREAM}:cancelled:{}", fixture.group);
-        fixture.server.command(&["ZADD", &cancelled, "1", &id]);
+        fixture.server.command(&["ZADD", &cancelled, "1e15", &id]);
         drop(go);
         fixture.wait_until_forgotten();
         assert!(runs.is_empty(), "with {retries} retries");

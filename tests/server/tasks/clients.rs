@@ -169,7 +169,7 @@ fn a_cancellation_is_forgotten_even_if_the_task_ends_before_its_instance_hears_o
     let (started, starts) = crossbeam_channel::unbounded();
     // As `cancel` does, without the notification.
     let cancels = super::lasts_until_stop(move |context| {
-        admin.lock().expect("no panic").command(&["ZADD", &cancelled, "1", context.id()]);
+        admin.lock().expect("no panic").command(&["ZADD", &cancelled, "1e15", context.id()]);
     });
     let runner = fixture
         .builder()
