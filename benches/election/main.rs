@@ -1,8 +1,8 @@
 //! What an election costs and how fast it replaces a leader, beside etcd and a plain `SET NX PX` polling loop.
 //!
-//! `cargo bench --bench election` prints the election tables of src/guide/performance.md. It needs Linux, and Redis 7.0 or
-//! later. `-- --quick` takes only a few samples. Name parts to run only those: `-- shards`. `-- --against COMMIT` also measures
-//! that commit's elector, which needs the git history.
+//! `cargo bench --bench election` prints the election tables of src/guide/performance.md and benches/README.md.
+//! It needs Linux, and Redis 7.0 or later. `-- --quick` takes only a few samples. Name parts to run only
+//! those: `-- shards`. `-- --against COMMIT` also measures that commit's elector, which needs the git history.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints what it has measured")]
 
