@@ -13,10 +13,10 @@ macro_rules! pages {
 }
 
 pages! {
-    blocking callbacks checkpoints command_line command_reference crontab dashboard design dispatching
-    election election_reference every failover fenced_writes from_go glossary guarantees inspecting keys library
-    lifecycle monitoring options performance periodic problems production rate_limits redis replacing_your_lock
-    schedule_reference schedulers sentinel_reference shards strict tasks testing unique workers workflows
+    blocking callbacks checkpoints command_line command_reference crontab dashboard dispatching election
+    failover fenced_writes from_go glossary guarantees keys library lifecycle monitoring options performance
+    periodic problems production rate_limits redis replacing_your_lock schedulers shards strict tasks testing
+    unique workers workflows
 }
 
 #[doc = include_str!("guide/links.md")]

@@ -77,7 +77,7 @@ pub use observer::Observer;
 /// - **Hand over without stopping:** [`step_down`](Self::step_down) and [`set_candidate`](Self::set_candidate).
 /// - **Monitor:** [`health`](Self::health), [`status`](Self::status) and [`metrics`](Self::metrics).
 ///
-/// All methods may be called from any thread. The election runs on [background threads](crate::guide::design#threads),
+/// All methods may be called from any thread. The election runs on [background threads](crate::guide::library#in-your-process),
 /// and goes on whether or not you call or read anything.
 #[doc(alias("lock", "distributed lock", "mutex", "singleton", "LeaderElector"))]
 #[must_use = "dropping an elector stops it, so it would never lead; keep it in a variable"]
@@ -98,6 +98,9 @@ pub struct Elector {
 /// # Starting and stopping
 impl Elector {
     /// Configures an elector of this group. Give each job its own group.
+    ///
+    /// The log warns if one process puts another job into the group of an [`every`](Builder::every) job. It cannot tell two jobs
+    /// apart if they are in different processes, or have the same period and type.
     ///
     /// `store` is a Redis URL, a store, or a `redis::Client` or `redis::ConnectionInfo` whose settings are copied. If it
     /// is invalid, [`start`](Builder::start) returns the error.
@@ -369,8 +372,8 @@ impl Elector {
 
 /// # Channels
 ///
-/// These are channels of [`crossbeam_channel`](crate::crossbeam_channel), which this crate re-exports. A handover does not
-/// wait for their reader, so start a job with [`Leadership::spawn`].
+/// These are channels of [`crossbeam_channel`](crate::crossbeam_channel), which this crate re-exports. A handover waits
+/// for a job that their reader starts with [`Leadership::spawn`], or stops [on the demotion](Self::on_demote).
 impl Elector {
     /// A channel that holds the last promotion, until it is received or the term ends. For a callback, use
     /// [`Builder::on_promote`].

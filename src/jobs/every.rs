@@ -25,7 +25,7 @@ impl Builder {
     /// Sets a job that the group runs once in each period, however often its leader changes. For several jobs, cron
     /// expressions, catching up or pausing, use [periodic tasks](crate::guide::periodic) instead.
     ///
-    /// [A job on a timer](crate::guide::every) has a complete program.
+    /// [A job on a timer](crate::guide::schedulers#a-job-on-a-timer) has a complete program.
     ///
     /// Periods are multiples of `period` since 1970, by the store's clock: an hour begins at minute 0, a day at 0:00 UTC, and
     /// a week on Thursday. The leader runs the job as soon as a period has begun in which no run has succeeded. So a new group
@@ -48,7 +48,7 @@ impl Builder {
     /// A successful run is repeated only if its result does not reach the store before another instance leads: its process
     /// dies, is cut off, or loses its lease after the [`grace_period`](Self::grace_period), or the store loses data. While the group's record cannot be
     /// read, the job waits, and [`on_error`](Self::on_error) gets the cause. A leader that
-    /// [cannot connect](crate::guide::election_reference#when-the-leader-cannot-connect) for that makes way for another.
+    /// [cannot connect](crate::guide::redis#when-the-leader-cannot-connect) for that makes way for another.
     ///
     /// The runs appear in the group's [`history`](crate::election::history). The leader has one more connection for that,
     /// which is idle between runs.

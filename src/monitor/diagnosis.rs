@@ -28,7 +28,14 @@ use crate::runner::diagnosis::{of_queue, unreadable};
 use crate::runner::{Problem, ProblemKind};
 
 impl Snapshot {
-    /// Sets how long work may stand still before that is a problem.
+    /// Sets how long work may stand still before that is a problem. It replaces the minute in these places:
+    ///
+    /// - `backlog`, `blocked`, `expiring`, `no_workers`, `overdue`, `stuck_batch` and `unhandled`
+    /// - the time until `stalled` is critical, if some workers are not stuck
+    /// - the time since a job was removed, in `disagreement`
+    /// - the time that failing or rejected work must stay up to recover
+    /// - the time until `failing` reports tasks that used to succeed
+    /// - the time that a long task may take between two progress reports
     ///
     /// Defaults to a minute.
     #[must_use]
@@ -51,6 +58,11 @@ impl Snapshot {
     /// later one has passed. No retry, repeat, skip or new leader restarts that clock; a pause or a new schedule does.
     /// After a single skipped due time, the run of the next one gets its chance, and so does a first attempt to catch up.
     /// The problem has the kind of its cause, or else is `overdue`.
+    ///
+    /// If the history has no success, but has a failure or 50 runs, that due time need only be ten minutes old.
+    ///
+    /// A job that the system's cron starts gets `long_run` only if its previous run was completed with `--once-per`, or if its
+    /// previous two runs succeeded and each was followed by a break of at least six minutes.
     ///
     /// # Task names
     ///
@@ -91,6 +103,33 @@ impl Snapshot {
     /// letters.
     ///
     /// [`stuck_after`](Self::stuck_after) replaces the times marked †.
+    ///
+    /// # Present thresholds
+    ///
+    /// These may change in any release.
+    ///
+    /// A service or a leader *keeps restarting* if five terms or runs in a row, within an hour, have crashed, failed or lasted less
+    /// than a minute. Those that end in a success, a step-down or a resignation do not count. Nor does a queue's worker that starts
+    /// for each burst of tasks, does them all, and stops cleanly.
+    ///
+    /// Five rejected terms are a warning, and ten are critical. The problem ends after a minute† without a rejection, or after twice
+    /// the usual time between them if that is longer.
+    ///
+    /// A run that reports no progress is judged as follows:
+    ///
+    /// | The task has a recent success | It has a timeout | The run is *unusually slow* | It is also *stuck* |
+    /// |---|---|---|---|
+    /// | yes | yes | at three times the longest recent success | if it ignores the timeout |
+    /// | yes | no | at three times the longest recent success | at the same moment |
+    /// | no | yes | if it ignores the timeout | at the same moment |
+    /// | no | no | from the start | after `hung_after` |
+    ///
+    /// - `stalled` takes 10 s without a start, or ten times the average run time if that is longer. If some workers are not stuck,
+    ///   it stays a warning for a minute†, unless a run ignores its timeout or cancellation, or outlasts a lowered `hung_after`.
+    /// - `blocked` needs each slow holder to have run for a minute†, or to be hung. Behind a backoff of less than a minute†, it is
+    ///   reported only if no task with that name has succeeded in that time.
+    /// - `expiring` takes ten expired tasks in the last hour. It is critical once ten more have expired than started for a minute†,
+    ///   and until they have started in time for about as long.
     ///
     /// # Suggested commands
     ///

@@ -36,7 +36,7 @@ pub fn group_status(store: &(impl IntoLeaseStore + ?Sized), group: &str) -> Resu
 /// Reads a group's last 50 terms and last 50 runs. It writes nothing, and each of its at most six
 /// requests times out after 2 s.
 ///
-/// [The guide](crate::guide::command_line#history) explains the outcomes and reasons.
+/// [The guide](crate::guide::command_reference#history) explains the outcomes and reasons.
 ///
 /// # Errors
 ///

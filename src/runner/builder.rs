@@ -207,7 +207,27 @@ impl Builder {
     /// here. If it has several schedules, give each a [name](Schedule::name).
     ///
     /// A schedule runs while any live instance declares it. If their definitions differ, that of the instance that
-    /// started last applies. A schedule that none declares keeps its state for a day.
+    /// started last applies. The previous one returns when that instance stops, or up to 25 s after it crashes.
+    /// A schedule that none declares keeps its state for a day.
+    ///
+    /// [`start`](Self::start) fails if the schedule is invalid, or its payload does not fit the handler. It warns if the payload
+    /// gives no usable key for the task's limits or coalescing.
+    ///
+    /// # Missed occurrences
+    ///
+    /// Even with a leader, an occurrence is [missed](super::Missed) if Redis is out of memory, or the leader is over a minute late.
+    /// With `Missed::All`, a unique task runs its missed occurrences one after another, and skips those that come due meanwhile.
+    ///
+    /// After a graceful stop, the next leader dispatches what its predecessor has left. If it was already running, it also
+    /// dispatches what came due during a handover of up to a second. So a rolling deploy misses nothing, provided that a standby
+    /// hears of the release, and that a live instance declares the schedule throughout. There are three exceptions:
+    ///
+    /// - A unique task runs only the first of these occurrences, unless it has `Missed::All`.
+    /// - They are missed if the schedule is over a minute behind, or a leader has found Redis out of memory in the last minute.
+    /// - They are missed if the new leader cannot read the earlier terms for 5 s, as when a cluster's node is down.
+    ///
+    /// If the server's clock is set back, no occurrence is repeated. But if it goes back by more than five minutes and more than
+    /// the schedule's interval, the schedule restarts from the new time. A stored one does so only when you set or resume it.
     ///
     /// # Examples
     ///

@@ -150,7 +150,8 @@ impl Queue {
     /// An instance does not serve a queue whose weight is 0.
     ///
     /// The shares are averaged over several fetches, regardless of run time. Once a queue's backlog has been emptied, its earlier
-    /// starts no longer count against its share.
+    /// starts no longer count against its share. A fetched task that has waited long goes before its turn, and a queue keeps its
+    /// turn while a rate limit is about to admit its next task.
     ///
     /// Defaults to 1.
     ///
@@ -219,7 +220,7 @@ impl Queue {
     /// at most a year. [`Inspector::finished`](super::Inspector::finished), the command line and the dashboard show it.
     ///
     /// Set it on all the queue's runners; clients learn it from them. The guide has
-    /// [the cost](crate::guide::inspecting#finished-tasks).
+    /// [the cost](crate::guide::lifecycle#finished-tasks).
     ///
     /// A task gets no record if:
     ///

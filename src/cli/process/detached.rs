@@ -6,6 +6,10 @@
 //! A stop must not kill the shell, since dash would skip its `EXIT` trap. Nor may the shell exit at once, since that trap may
 //! remove what the other processes need to save their work. So the keeper *holds* the shell while they handle the signal,
 //! for most of the grace period. A process that ignores the signal is not awaited, since the trap may be what ends it.
+//!
+//! On Linux, if the command has already ended when a stop begins, the trap goes on for the grace period. If the shell is the only
+//! process left, nothing gets the stop signal. Otherwise the signal ends the program that the trap is running. A later program
+//! with its own process group, such as one under `timeout`, then gets SIGTERM when a quarter of the grace period is left.
 
 use std::collections::HashSet;
 use std::ffi::OsString;

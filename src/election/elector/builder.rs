@@ -98,8 +98,8 @@ impl Builder {
     /// An elector never runs the work twice at once, so it can own and change a file or a connection. That state carries
     /// over to this instance's next term, even after a panic.
     ///
-    /// If there is a callback for promotions, the work of a term begins when it has returned. A wait of 5 s is reported, and
-    /// again each minute. The term goes on, since the callback may be warming up. To hand over if it hangs, set a
+    /// If there is a callback for promotions, the work of a term begins when it has returned. A wait of 5 s is reported to the log
+    /// and `on_error`, and again each minute. The term goes on, since the callback may be warming up. To hand over if it hangs, set a
     /// [`heartbeat`](Self::heartbeat) and call [`Leadership::alive`] in the callback.
     ///
     /// If the work returns `Ok(())` before its term ends, it is done for this term, and this instance goes on leading. If it
@@ -313,8 +313,11 @@ impl Builder {
     /// [`Elector::health`] fails once the grace period is over.
     ///
     /// Leader work, a [spawned](Leadership::spawn) job and [`on_promote`](Self::on_promote) are watched from their start, for as long as
-    /// they run. With [`every`](Self::every), only the runs are. A job on a thread of your own is watched from its first call of
-    /// `alive()`, and in this instance's later terms from when `on_promote` has returned. If there is nothing to watch, that is logged once.
+    /// they run. With [`every`](Self::every), only the runs are, so give any other job its own elector and group.
+    ///
+    /// A job on a thread of your own is watched from its first call of `alive()`, and in this instance's later terms from when
+    /// `on_promote` has returned. So without leader work, call `alive()` in `on_promote` only if a job keeps calling it afterwards.
+    /// If there is nothing to watch, that is logged once.
     ///
     /// A clean-up needs no call within the grace period. After that, it keeps the lease only while it keeps the heartbeat.
     ///
@@ -380,6 +383,9 @@ impl Builder {
 ///
 /// Callbacks run on the elector's threads, which catch their panics. **A failed assertion in a callback can leave your
 /// test green.** Send the value to the test's thread and assert there, as the example of [`on_promote`](Self::on_promote) does.
+///
+/// A callback may exit the process, so it first waits for the log. That takes at most a tenth of the safety margin, and is
+/// skipped if the logger is blocked, or for `on_error` in a flood of errors.
 impl Builder {
     /// Sets a callback for promotions. It should return quickly. For a channel, use [`Elector::on_promote`].
     ///
@@ -612,20 +618,25 @@ impl Builder {
     /// Which standby leads next: after a release or an expiry, the one with the highest priority does. A leader is never
     /// deposed for a better candidate.
     ///
-    /// An instance whose job has recently failed comes last, and one that does not answer is passed over.
-    /// [The guide](crate::guide::election#choosing-the-next-leader) has typical uses and limits.
+    /// - **To prefer a machine or zone**, give its instances a priority of 1.
+    /// - **To change the leader only once in a rolling deploy**, use the time of the deploy in Unix seconds. Start each
+    ///   replacement before you stop the old instance. With the build's time instead, a rollback prefers the outgoing build.
     ///
-    /// If the best standby has just stopped, or is frozen or cut off, another leads after at most 550 ms plus twice the
-    /// jitter. That is the next best, unless the jitter is above 100 ms.
+    /// A priority gives way whenever it could keep the job from running:
     ///
-    /// After an outage in which Redis has kept its data, an instance whose calls have failed leaves a free lease to
-    /// higher priorities, including the last leader. It waits up to 5 s from its own return, and never beyond ttl plus
-    /// `wait` after its last failed call. An instance that saw no failure does not wait, nor does a group without
-    /// priorities.
+    /// - An instance whose job has recently failed comes last.
+    /// - A standby that does not answer is passed over, which takes at most 550 ms plus twice the jitter. The next best then
+    ///   leads, unless the jitter is above 100 ms.
+    /// - After an outage, an instance whose calls have failed waits up to 5 s for higher priorities to return, but never beyond
+    ///   ttl plus `wait` after its last failed call. If Redis has lost its data, any instance can win.
+    /// - While terms keep failing or ending early, the group is *unstable*. Priorities are then ignored, so that an instance in a
+    ///   crash loop cannot win every term. A rolling deploy does not cause that.
+    /// - If the leaders keep stepping down, a standby with a lower priority gets an occasional term.
     ///
-    /// Priorities are [ignored](crate::guide::election_reference#when-priorities-do-not-apply) after a series of
-    /// short or failed terms. If you use the build's time as the priority, a rollback prefers the outgoing build
-    /// while that runs.
+    /// A program that stops its elector cleanly looks healthy. So if yours exits because of an error, call
+    /// [`Leadership::fail`] first.
+    ///
+    /// Go instances and [`resign_to`](crate::election::resign_to) ignore priorities.
     ///
     /// Defaults to 0.
     pub fn priority(mut self, priority: i64) -> Self {

@@ -9,9 +9,20 @@ use crate::election::model::{Error, Leader, Status};
 
 /// Follows the leader of a group, and never writes to the store. Made by [`Builder::observe`]; dropping it stops it.
 ///
-/// [The guide](crate::guide::election#following-the-leader) explains how to forward requests.
-///
 /// Its Redis user needs only `+eval +get +pttl +hmget +subscribe`. For a single lookup, use `election::inspect`.
+///
+/// # Forwarding requests to the leader
+///
+/// Give each instance its address as [`metadata`](Builder::metadata). A gateway then asks its observer who leads. An instance
+/// that can lead reads the leader from [`Elector::status`] for each request, or sets [`on_new_leader`](Builder::on_new_leader).
+/// If there is no leader, ask the client to retry.
+///
+/// The address is only a hint:
+///
+/// - **Retry a refused connection.** Followers can learn of a leader before its service listens.
+/// - **Check [`is_leader`](Elector::is_leader) in the receiver.** Its term may have ended meanwhile.
+/// - **Never forward a request that was forwarded to you.** If the leader crashes and restarts quickly, its old lease still
+///   has its address. The new process would then keep forwarding to itself.
 ///
 /// # How current the answer is
 ///

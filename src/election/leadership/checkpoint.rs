@@ -82,6 +82,7 @@ impl Leadership {
     /// needs [`check`](Self::check) or [`sleep`](Self::sleep).
     ///
     /// The call blocks for a round trip, and another to the replicas. It has a connection of its own, so it delays no renewal.
+    /// An instance opens such connections only when it needs them, and at most eight.
     /// If Redis is unreachable, it keeps trying for a few seconds.
     ///
     /// # Errors

@@ -12,8 +12,36 @@ impl Leadership {
     /// In blocking code, use [`lost`](Self::lost).
     ///
     /// Like [`lost`](Self::lost), it may be woken late after a suspend of the machine. It does not hold the release back:
-    /// give the job a [guard](Self::hold_release) for that, or block on it in [`lead`](crate::election::Builder::lead), as
-    /// [the guide does with tokio](crate::guide::election#using-it-with-tokio).
+    /// give the job a [guard](Self::hold_release) for that, or block on it in [`lead`](crate::election::Builder::lead), as below.
+    ///
+    /// # With tokio
+    ///
+    /// The elector has its own threads, so it works alongside any runtime. The whole program is the repository's
+    /// `src/guide/shop/examples/async_job.rs`.
+    ///
+    /// ```text
+    /// let runtime = tokio::runtime::Handle::current();
+    /// let elector = Elector::builder(&url, "invoices")
+    ///     .safety_margin(Duration::from_secs(1)) // Covers the clean-up if Redis is unreachable.
+    ///     .heartbeat(Duration::from_secs(10))
+    ///     .lead(move |leadership| {
+    ///         runtime.block_on(async {
+    ///             let result = tokio::select! {
+    ///                 () = leadership.ended() => Ok(()),
+    ///                 result = send_invoices_forever(&leadership) => result,
+    ///             };
+    ///             flush_and_close().await;
+    ///             result?;
+    ///             Ok(leadership.check()?) // A cancelled job has not succeeded.
+    ///         })
+    ///     })
+    ///     .start()?;
+    /// // ... await the signal to stop ...
+    /// tokio::task::spawn_blocking(move || elector.stop()).await??;
+    /// ```
+    ///
+    /// Use `spawn_blocking` for calls that block, such as the elector's `stop`, `step_down`, `set_candidate`,
+    /// `wait_for_leadership`, `run`, `health` and `current_leader`. Dropping the elector blocks too.
     ///
     /// # Examples
     ///

@@ -3,8 +3,9 @@
 //! A service's *start* is the first function that the user gives to `service(start, stop)`.
 //!
 //! A slow start would not notice the end of its term, so its shard is not rebalanced. But a start can also be the whole job,
-//! and return only when the term ends. It shows that by *following* the term: it waits on it, or asks about it repeatedly.
-//! The threads that it gives the term to count as part of it, since it may be joining them.
+//! and return only when the term ends. It shows that by *following* the term: it waits on it, asks about it repeatedly, or
+//! takes one guard after another. The threads that it gives the term to count as part of it, since it may be joining them.
+//! Spawned jobs do not.
 //!
 //! That is a guess, so a rebalanced shard keeps its lease until the start has returned.
 

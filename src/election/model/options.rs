@@ -54,7 +54,11 @@ pub enum RenewErrorPolicy {
 /// # How replicas are counted
 ///
 /// Strict mode, `taskrunner check` and `problems` count the connections that `INFO replication` lists. The two channels
-/// of a syncing replica count once.
+/// of a syncing replica count once. Replicas that share an address count separately, and slot migrations do not count.
+///
+/// A dead connection counts until Redis drops it. After a replica reconnects, that takes up to `repl-timeout`, 60 s by default.
+/// One such connection can raise the quorum, like an added replica. With too many, nobody leads until they are dropped, and the
+/// error is `Transient`.
 ///
 /// A backup with `redis-cli --rdb` does not count, because it cannot be promoted and confirms no write. Such a client
 /// counts only if it stays after its snapshot, as `redis-cli --replica` does, because a real replica without `+replconf`

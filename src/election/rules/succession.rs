@@ -17,6 +17,9 @@
 //! - The group records runs, which say whether they have succeeded.
 //! - A rolling deploy explains them: they are no more than the group's instances, or the last leader outranks those before it.
 //!
+//! `taskrunner problems` warns of an unstable group, unless it records runs, or is a queue whose workers do their tasks and stop
+//! cleanly.
+//!
 //! A leader may step down because its round is done, or because it cannot work. So when a step-down ends the last of at least
 //! [`UNSTABLE_TERMS`] short or failed terms, a standby with a lower priority than all of them gets a *turn*: the release names it
 //! as its successor. The token picks the standby, which is as good as chance. There is at most one turn in [`TERMS_PER_TURN`]
@@ -45,7 +48,7 @@ const LONGEST_PENALTY: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 /// How long a single failure lowers an instance's rank.
 const SHORTEST_PENALTY: Duration = Duration::from_secs(60);
 
-/// An instance's own rank over time.
+/// An instance's own rank over time. Failures in a row lower it for the time since the first, plus [`SHORTEST_PENALTY`].
 #[derive(Debug)]
 pub(crate) struct Ranking {
     priority: i64,

@@ -118,7 +118,8 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 ///
 /// - **A renewal fails.** Under `Demote`, it steps down, releases the lease once Redis answers, and rejoins
 ///   after `wait`. Under `Retry`, it reports nothing if a retry succeeds in time.
-/// - **The lease is missing or has another holder.** It steps down immediately.
+/// - **Redis has lost the lease.** The leader [puts it back](crate::guide::guarantees#redis-loses-the-lease), and keeps its term.
+/// - **The lease has another holder.** It steps down immediately.
 /// - **A follower cannot reach Redis.** It reports an error and retries, backing off up to `wait`.
 /// - **A password, permission, database or key type is wrong.** It reports a `Permanent` error and retries
 ///   after `wait`.
@@ -228,7 +229,7 @@ impl RedisStore {
     /// Leases on the primary that the Sentinels with these URLs watch under the name `primary`. It does no I/O.
     ///
     /// The store asks all Sentinels at once before it connects. It uses the server that
-    /// [ranks best](crate::guide::sentinel_reference#which-server-is-used), if that server says that it is a primary.
+    /// [ranks best](crate::guide::failover#which-server-is-used), if that server says that it is a primary.
     ///
     /// A Sentinel that hangs causes one delay. After that it is skipped for ten seconds, if more than half of all
     /// Sentinels answer.

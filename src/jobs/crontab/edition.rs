@@ -1,4 +1,16 @@
 //! Which machine's file is the group's newest: the one that was changed or reloaded last. Starting later does not count.
+//!
+//! A machine is *stale* if both of these are true of the file that it starts with:
+//!
+//! - Some machine has already moved on from that file to another, by a reload or a restart.
+//! - The file and any links on its path were last modified before the group's newest file.
+//!
+//! A start with an older file is a *rollback* if this machine had the newest file before it restarted, or if all machines with
+//! that file have stopped cleanly or have been dead for 30 s. After a deploy onto new machines, no machine has moved on, so the old
+//! file counts as the newest again 30 s after they have stopped cleanly.
+//!
+//! If they have died, a start could also be a reboot. The missing jobs are then a warning for a day, and the newer file becomes
+//! current again if its machines return, unless one of them has restarted with the older file. A reload is always deliberate.
 
 use std::time::{Duration, SystemTime};
 

@@ -174,7 +174,7 @@ impl Client {
         self.with_session(|session| session.dead_letters().preview_requeue(filter))
     }
 
-    /// Brings a [summary of the dead letters](crate::guide::lifecycle#group-by-cause) up to date.
+    /// Brings a summary of the dead letters up to date. It counts them by [cause](crate::runner::DeadLetterCause).
     ///
     /// The first call reads every letter, in short steps. Later calls read the new ones, and after a deletion also those
     /// up to the last deleted one. After `limit` it leaves the summary [incomplete](DeadLetterSummary::is_complete),
@@ -186,7 +186,25 @@ impl Client {
     ///
     /// # Examples
     ///
-    /// See [Group by cause](crate::guide::lifecycle#group-by-cause).
+    /// After an incident, this requeues only the tasks that failed for one reason:
+    ///
+    /// ```no_run
+    /// use std::time::Duration;
+    /// use taskrunner::runner::{Client, DeadLetterFilter, DeadLetterSummary};
+    ///
+    /// fn main() -> Result<(), taskrunner::runner::Error> {
+    ///     let client = Client::builder("redis://127.0.0.1:6379", "shop").connect()?;
+    ///     let mut summary = DeadLetterSummary::default();
+    ///     client.summarize_dead_letters(&mut summary, Duration::from_secs(30))?;
+    ///     for cause in summary.causes() {
+    ///         println!("{} x {}: {}", cause.count, cause.task, cause.pattern);
+    ///         if cause.pattern.contains("HTTP 503") {
+    ///             client.requeue(&DeadLetterFilter::all().cause(cause.task, cause.pattern).up_to(cause.newest_id))?;
+    ///         }
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
     pub fn summarize_dead_letters(
         &self,
         summary: &mut DeadLetterSummary,

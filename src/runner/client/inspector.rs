@@ -124,8 +124,8 @@ impl Inspector {
         self.client.for_queue(queue)?.with_session(|session| session.finished().read(id))
     }
 
-    /// Reads one page of tasks. It examines at most 5,000, so continue until [`TaskPage::next`] is `None`. Tasks that
-    /// change between two pages can be missed or repeated.
+    /// Reads one page of tasks. It examines at most 5,000 or about 10 MiB, so continue until [`TaskPage::next`] is `None`.
+    /// Tasks that change between two pages can be missed or repeated.
     ///
     /// # Errors
     ///

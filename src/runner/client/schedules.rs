@@ -34,6 +34,20 @@ impl Client {
     ///
     /// It does not check that a runner has a handler for the task, or that the handler can read the payload.
     ///
+    /// With another timing, it does not catch up either. The exception is an occurrence of the last minute that both timings
+    /// share, which follows the `Missed` policy. The log warns of a dropped occurrence or a lost pause.
+    ///
+    /// Clients that set one name in different queues at once leave one schedule and double no occurrence, unless a call fails or
+    /// Redis fails over.
+    ///
+    /// # A name that a runner declares
+    ///
+    /// You cannot set such a name until the group runs without that declaration. To turn a declared schedule into a stored one in
+    /// a single deploy, rename it. Both then run until the last old instance stops.
+    ///
+    /// If a deploy declares a stored name, the declaration wins while it lasts, with a warning. It does not catch up on what the
+    /// stored schedule has missed. In different queues, both run.
+    ///
     /// # Errors
     ///
     /// [`Permanent`](ErrorKind::Permanent) if the schedule is invalid, its name has more than 512 bytes, its message has more than

@@ -64,6 +64,11 @@ impl TaskRunner {
     /// [call limits](crate::runner::Builder::call_limit) and two seconds. If the server cannot be reached, there is one
     /// last attempt to acknowledge what is done.
     ///
+    /// A stop stores the outcome of every finished task, for as long as Redis accepts them and the grace period lasts. To keep
+    /// that short, a runner pauses fetching from a queue while 2,500 outcomes of one kind, such as dead letters, wait to be stored.
+    /// Other queues get its share meanwhile, unless strict priority puts them below it. If Redis keeps refusing dead letters or
+    /// retries, fetching resumes.
+    ///
     /// If it is called again, the second call shortens the grace of the first one to its own, waits for the first one,
     /// and returns the same result. A call from a task waits for all other tasks but not for its own, which is run
     /// again. A call from a callback or the capacity policy does not wait for that one. A second call from any of these

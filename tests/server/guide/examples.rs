@@ -130,11 +130,13 @@ fn each_program_appears_verbatim_in_the_readme_or_the_guide() {
 
 /// `tests/scripts/check_shop.sh` runs that program, since this crate does not depend on tokio.
 #[test]
-fn the_guides_tokio_code_is_part_of_a_program() {
-    let guide = include_str!("../../../src/guide/election.md");
-    let block = guide.split("```").find(|part| part.contains("tokio::select!")).expect("a code block");
+fn the_documented_tokio_code_is_part_of_a_program() {
+    let docs = include_str!("../../../src/election/leadership/ended.rs").replace("///", "");
+    let block = docs.split("```").find(|part| part.contains("tokio::select!")).expect("a code block");
     let mut program = include_str!("../../../src/guide/shop/examples/async_job.rs").lines().map(str::trim);
-    for line in block.lines().skip(1).map(str::trim).filter(|line| !line.starts_with("// ...")) {
+    for line in
+        block.lines().skip(1).map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("// ..."))
+    {
         assert!(program.any(|it| it == line), "async_job.rs lacks this line: {line}");
     }
 }

@@ -103,7 +103,7 @@ impl Haproxy {
 
 /// The guide's configuration, with the addresses of this test.
 fn configuration(port: u16, servers: &[Server], sentinels: &[Server]) -> String {
-    let page = include_str!("../../../src/guide/sentinel_reference.md");
+    let page = include_str!("../../../src/guide/failover.md");
     let (_, section) = page.split_once("## HAProxy").expect("the guide has the section");
     let block = section.split("```").nth(1).and_then(|block| block.strip_prefix("text")).expect("a block");
 

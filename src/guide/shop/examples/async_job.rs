@@ -1,4 +1,4 @@
-//! An async job that only the leader runs, until a signal arrives. The guide's page on elections shows its core.
+//! An async job that only the leader runs, until a signal arrives. The docs of `Leadership::ended` show its core.
 
 use std::error::Error;
 use std::time::Duration;

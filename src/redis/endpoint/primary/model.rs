@@ -495,7 +495,7 @@ fn failover_over_a_new_connection(rng: &mut StdRng) -> Verdict {
     waits_for(PROMOTED, &mut world, rng)
 }
 
-/// A new process cannot tell a primary that is down from a placeholder if the Sentinel hides its run id. The guide says so.
+/// A new process cannot tell a primary that is down from a placeholder if the Sentinel hides its run id.
 fn a_start_during_an_outage_can_end_on_a_stale_server(rng: &mut StdRng) -> Verdict {
     let good = (REAL, rng.random_range(0..=1));
     let mut world = behind_one_address(&[good, good, (STALE, 0)], rng);
@@ -548,7 +548,7 @@ fn an_outage_costs_few_connections(rng: &mut StdRng) -> Verdict {
     world.site.servers[REAL] = Up;
     all_use_within(SETTLES_IN, REAL, &mut world)?;
 
-    // As the guide states it, a URL's only address gets one more for each 2 s of the outage.
+    // A URL's only address gets one more for each 2 s of the outage.
     let allowed = if addresses == 1 { 1 + SETTLES_IN as usize / 2000 } else { addresses };
     let connections = world.clients[0].connections_to_sentinels();
     match connections <= allowed {

@@ -3,6 +3,14 @@
 //! A URL's only address can lead to several Sentinels, as a Kubernetes Service does, and a poll keeps its connection. So
 //! while the server that its Sentinel names keeps failing, we also ask over a new connection. That answer is a *second
 //! opinion*. It replaces the only vote, so nothing would outvote a stale one.
+//!
+//! A process can still move to a stale Sentinel while it cannot use the real primary, and then stays. That takes one of these:
+//!
+//! - The stale Sentinel has a higher epoch.
+//! - The process has just started, and its Sentinel hides run ids or has never reached the primary.
+//! - It has learned of a failover only after reconnecting, the epochs are equal or hidden, and the old primary works.
+//!
+//! Without epochs, a process whose Sentinel has missed a failover waits until that one learns of it.
 
 use std::time::Duration;
 

@@ -40,7 +40,7 @@ exceptions! {
     REPEATED_FOLLOW_UP = "failover.md": "the task runs again and adds them";
     REPEATED_FINAL_TASK = "failover.md": "Members and the final task";
     INTERRUPTED_MOVE = "failover.md": "A failover of either primary during a move can lose any key of the slot";
-    UNSTORED_RESULT = "every.md": "if its result has not reached Redis";
-    LOST_RESULT = "every.md": "or if Redis loses that result";
+    UNSTORED_RESULT = "schedulers.md": "if its result has not reached Redis";
+    LOST_RESULT = "schedulers.md": "or if Redis loses that result";
     RECENT_FAILURES = "problems.md": "must last a minute, and twice as long as the failed one";
 }
