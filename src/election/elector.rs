@@ -99,11 +99,11 @@ pub struct Elector {
 impl Elector {
     /// Configures an elector of this group. Give each job its own group.
     ///
-    /// The log warns if one process puts another job into the group of an [`every`](Builder::every) job. It cannot tell two jobs
-    /// apart if they are in different processes, or have the same period and type.
-    ///
     /// `store` is a Redis URL, a store, or a `redis::Client` or `redis::ConnectionInfo` whose settings are copied. If it
     /// is invalid, [`start`](Builder::start) returns the error.
+    ///
+    /// The log warns if one process puts another job into the group of an [`every`](Builder::every) job. It cannot tell two jobs
+    /// apart if they are in different processes, or have the same period and type.
     ///
     /// The [example above](Self) is the usual program, and [`Builder`] has the other kinds of job.
     pub fn builder(store: impl IntoLeaseStore, group: impl Into<String>) -> Builder {

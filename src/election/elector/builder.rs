@@ -384,8 +384,8 @@ impl Builder {
 /// Callbacks run on the elector's threads, which catch their panics. **A failed assertion in a callback can leave your
 /// test green.** Send the value to the test's thread and assert there, as the example of [`on_promote`](Self::on_promote) does.
 ///
-/// A callback may exit the process, so it first waits for the log. That takes at most a tenth of the safety margin, and is
-/// skipped if the logger is blocked, or for `on_error` in a flood of errors.
+/// A callback may exit the process, so its thread first lets the log catch up, for at most a tenth of the safety margin.
+/// It does not wait for a blocked logger, nor before `on_error` in a flood of errors.
 impl Builder {
     /// Sets a callback for promotions. It should return quickly. For a channel, use [`Elector::on_promote`].
     ///

@@ -16,8 +16,8 @@ impl Leadership {
     ///
     /// # With tokio
     ///
-    /// The elector has its own threads, so it works alongside any runtime. The whole program is the repository's
-    /// `src/guide/shop/examples/async_job.rs`.
+    /// The elector has its own threads, so it works alongside any runtime. Block on the async job in `lead`, and let
+    /// this future cancel it. The whole program is the repository's `src/guide/shop/examples/async_job.rs`.
     ///
     /// ```text
     /// let runtime = tokio::runtime::Handle::current();

@@ -34,8 +34,8 @@ impl Client {
     ///
     /// It does not check that a runner has a handler for the task, or that the handler can read the payload.
     ///
-    /// With another timing, it does not catch up either. The exception is an occurrence of the last minute that both timings
-    /// share, which follows the `Missed` policy. The log warns of a dropped occurrence or a lost pause.
+    /// A schedule that gets another timing does not catch up. The exception is an occurrence of the last minute that both
+    /// timings share, which follows the `Missed` policy. The log warns of a dropped occurrence or a lost pause.
     ///
     /// Clients that set one name in different queues at once leave one schedule and double no occurrence, unless a call fails or
     /// Redis fails over.
