@@ -91,6 +91,7 @@ pub(crate) use registry::queues::{Registry, registration};
 pub(crate) use reply::{is_denied, may_lack_group};
 pub(crate) use retries::refused::{RefusedCursor, StoredRetry};
 pub(crate) use retries::{RetryRequest, retries_per_call};
+pub(crate) use schedules::declarations::declare_schedules;
 pub(crate) use schedules::probe::StoredProbe;
 pub(crate) use schedules::run::{ScheduleRun, ScheduleStep};
 pub(crate) use schedules::{SCHEDULES_PER_CALL, SchedulePresence};
@@ -105,7 +106,7 @@ pub(crate) use stats::loads::{LoadPart, QueueReading};
 pub(crate) use stats::timings::{RefusedTimes, ReportedTimes, StoredTimings, TimingCollection};
 pub(crate) use workflow::batches::BatchChange;
 pub(crate) use workflow::outbox::Forwarder;
-pub(crate) use workflow::records::{RecordName, need_upkeep};
+pub(crate) use workflow::records::RecordName;
 pub(crate) use workflow::runs::RunUpdate;
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! | `tr-watch` | On a cluster with several queues: waits for the tasks of one | when the stop begins |
 //! | `tr-results` | In any client: wakes those who wait for one queue's results and batches | about 10 s after the last wait, or on stop |
 //! | `tr-chores` | On the leader: does the chores of the queues other than the main one | with the term |
-//! | `tr-call` | On a cluster: makes one call for several queues in parallel | with that call |
+//! | `tr-call` | Takes one queue through a step of the stop, or on a cluster reads its metrics | with that step |
 //! | `tr-snapshot` | In a `Monitor`: reads some of the groups | with the snapshot |
 //! | `tr-spare` | Keeps room for other threads while the pool grows | once the pool has grown |
 //! | `tr-stop` | Stops the elector | with the elector |
@@ -17,7 +17,7 @@
 //! | `tr-measured` | Calls `on_measured` and `on_long_queue`, if there is also an `on_error` | after the last call |
 //!
 //! A panic in one of the runner's own threads is reported as a `System` error, and the other threads continue. Without
-//! `tr-settle`, `tr-heartbeat` or `tr-keeper`, the instance starts no more tasks.
+//! `tr-settle`, `tr-heartbeat`, `tr-records` or `tr-keeper`, the instance starts no more tasks.
 
 // Rustdoc lists methods in the order of their modules.
 mod stop;

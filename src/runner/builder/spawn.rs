@@ -83,6 +83,9 @@ fn spawn_support(
         spawn_connected(instance, threads, "tr-heartbeat", true, move |instance, connection| {
             upkeep::queue_chores::run(instance, &instance.queues[index], connection);
         })?;
+        spawn_connected(instance, threads, "tr-records", true, move |instance, connection| {
+            upkeep::records::run(instance, &instance.queues[index], connection);
+        })?;
     }
     spawn_connected(instance, threads, "tr-keeper", true, upkeep::run)?;
 

@@ -26,7 +26,7 @@ use crate::base::{Instant, os};
 use crate::redis::{
     CONFIRMATION_LIMIT, CallError, Connection, Deadline, Generation, Reply, Request, Response, Usage, slot,
 };
-use crate::runner::threads::{StopSignal, map_in_parallel};
+use crate::runner::threads::StopSignal;
 
 /// What the task queue needs of its connections.
 pub(in crate::runner::store) static USAGE: Usage = Usage {
@@ -49,10 +49,6 @@ pub(in crate::runner::store) static USAGE: Usage = Usage {
 /// How often [`on_one_server`] tries. After a failover, each of a runner's connections begins a generation.
 const MAX_GENERATIONS: u32 = 20;
 
-/// How many threads [`BoundedConnection::call_each`] uses at most. On a cluster, each needs a connection of its own.
-const THREADS_ON_A_SERVER: usize = 16;
-const THREADS_ON_A_CLUSTER: usize = 4;
-
 /// A connection on which every call ends within the call limit, or as soon as the task runner stops.
 #[derive(Debug)]
 pub(crate) struct BoundedConnection {
@@ -70,7 +66,7 @@ pub(crate) struct BoundedConnection {
     confirms_all: bool,
     time_for_replicas: Duration,
     /// Set if its calls must not keep waiting for one node of a cluster.
-    stall: Option<Arc<Stall>>,
+    stall: Option<Stall>,
 }
 
 /// The state of [`on_one_server`].
@@ -144,42 +140,10 @@ impl BoundedConnection {
         }
     }
 
-    /// Calls `call` for each item, usually a queue, and returns the results in order.
-    ///
-    /// Several items are spread over threads, so that their calls [share](sharing) round trips.
-    /// Do not call this within [`on_one_server`], which does not apply to those threads.
-    pub(crate) fn call_each<T: Sync, R: Send>(
-        &mut self,
-        items: &[T],
-        call: impl Fn(&T, &mut Self) -> R + Sync,
-    ) -> Vec<R> {
-        if let [item] = items {
-            return vec![call(item, self)];
-        }
-        let threads = if self.pool.is_cluster() { THREADS_ON_A_CLUSTER } else { THREADS_ON_A_SERVER };
-        let parts = Vec::from_iter(items.chunks(items.len().div_ceil(threads).max(1)));
-        let call_part = |part: &&[T]| {
-            let mut connection = self.another();
-            Vec::from_iter(part.iter().map(|item| call(item, &mut connection)))
-        };
-        map_in_parallel(&parts, &call_part).into_iter().flatten().collect()
-    }
-
-    /// The same pool and bounds, for another thread.
-    fn another(&self) -> Self {
-        let connection = Self::new(Arc::clone(&self.pool), self.borrow_limit, &self.stop, self.call_limit);
-        Self {
-            deadline: self.deadline,
-            confirms_all: self.confirms_all,
-            stall: self.stall.clone(),
-            ..connection
-        }
-    }
-
-    /// On a cluster, shortens the calls during a [`Stall`]. That is for a thread which works for all queues, and repeats what
-    /// has failed.
+    /// On a cluster, shortens the calls during a [`Stall`]. That is for a thread which calls several nodes in turn, and repeats
+    /// what has failed.
     pub(crate) fn shorten_calls_in_a_stall(&mut self) {
-        self.stall = self.pool.is_cluster().then(Arc::default);
+        self.stall = self.pool.is_cluster().then(Stall::default);
     }
 
     /// Whether the system has refused a descriptor for this long.

@@ -56,10 +56,15 @@ impl Topic {
     /// Those with a channel for each queue.
     const PER_QUEUE: [Self; 3] = [Self::TaskCancelled, Self::LimitTimerSet, Self::UpkeepNeeded];
 
-    /// The topic of a channel of [`Subscriber::to_topics`], by its position: first all topics for the main queue, and then
-    /// the per-queue topics for each other queue.
-    pub(crate) fn of_channel(position: usize) -> Option<Self> {
-        Self::ALL.into_iter().chain(Self::PER_QUEUE.into_iter().cycle()).nth(position)
+    /// What each channel of [`Subscriber::to_topics`] is about: every topic of the main queue, and then the
+    /// [`PER_QUEUE`](Self::PER_QUEUE) ones of the others among `queues`.
+    pub(crate) fn subscribed<'a>(
+        main: &'a QueueStore,
+        queues: &[&'a QueueStore],
+    ) -> Vec<(Self, &'a QueueStore)> {
+        let others = queues.iter().filter(|queue| queue.name != main.name);
+        let of_others = others.flat_map(|&queue| Self::PER_QUEUE.map(|topic| (topic, queue)));
+        Self::ALL.map(|topic| (topic, main)).into_iter().chain(of_others).collect()
     }
 
     fn channel(self, keys: &QueueKeys) -> String {
@@ -99,12 +104,10 @@ pub(crate) struct Subscriber {
 }
 
 impl Subscriber {
-    /// Subscribes to every topic of the main queue, and to the [`Topic::PER_QUEUE`] of the others among `queues`.
+    /// Subscribes to the topics that [`Topic::subscribed`] lists.
     pub(crate) fn to_topics(main: &QueueStore, queues: &[&QueueStore]) -> Result<Self, Error> {
-        let mut channels = Vec::from(Topic::ALL.map(|topic| topic.channel(&main.keys)));
-        for queue in queues.iter().filter(|queue| queue.name != main.name) {
-            channels.extend(Topic::PER_QUEUE.map(|topic| topic.channel(&queue.keys)));
-        }
+        let topics = Topic::subscribed(main, queues);
+        let channels = Vec::from_iter(topics.iter().map(|(topic, queue)| topic.channel(&queue.keys)));
         Self::new(main, channels)
     }
 

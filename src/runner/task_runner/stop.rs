@@ -285,9 +285,20 @@ impl TaskRunner {
             },
         ];
         Result::from_iter(instance.call_in_isolation(&steps, &|step| step())).inspect(|()| {
-            self.warn_of_stranded_retries(&mut connect());
-            self.report_stranded_outboxes(&mut connect());
-            map_in_parallel(&instance.queues, &|queue| returns::return_late(instance, queue, &mut connect()));
+            let strand_retries = map_in_parallel(&instance.queues, &|queue| {
+                let connection = &mut connect();
+                let strands_retries = Self::strands_retries(queue, connection);
+                self.report_stranded_outbox(queue, connection);
+                returns::return_late(instance, queue, connection);
+                strands_retries
+            });
+            if strand_retries.contains(&true) {
+                log::warn!(
+                    "group {:?}: the last Rust instance has stopped while failed tasks wait for a retry; they wait until one \
+                     starts again, because Go instances cannot see them; to go back to Go, follow \"Going back to Go\" in the guide",
+                    instance.store.keys.group,
+                );
+            }
         })
     }
 
@@ -298,42 +309,29 @@ impl TaskRunner {
         connection
     }
 
-    /// Reports the outboxes that no instance is left to forward. The stop has succeeded even if these calls fail.
-    fn report_stranded_outboxes(&self, connection: &mut BoundedConnection) {
-        let queues =
-            Vec::from_iter(self.instance.queues.iter().filter(|queue| queue.upkeep.may_have_records()));
-        connection.call_each(&queues, |QueueState { store, .. }, connection| {
-            if store.session(connection).outbox().has_messages().unwrap_or(false)
-                && store.session(connection).instances().count().is_ok_and(|instances| instances.count == 0)
-            {
-                let what = format!(
-                    "the last instance has stopped while follow-ups or batch counts are in the outbox of queue {:?}; they wait \
+    /// Reports an outbox that no instance is left to forward. The stop has succeeded even if these calls fail.
+    fn report_stranded_outbox(&self, queue: &QueueState, connection: &mut BoundedConnection) {
+        let mut session = queue.store.session(connection);
+        if queue.upkeep.may_have_records()
+            && session.outbox().has_messages().unwrap_or(false)
+            && session.instances().count().is_ok_and(|instances| instances.count == 0)
+        {
+            let what = format!(
+                "the last instance has stopped while follow-ups or batch counts are in the outbox of queue {:?}; they wait \
                  until one starts again, and `taskrunner queue stats` counts them",
-                    store.name,
-                );
-                self.instance.callbacks.report(Error::new(ErrorKind::Transient, what));
-            }
-        });
+                queue.store.name,
+            );
+            self.instance.callbacks.report(Error::new(ErrorKind::Transient, what));
+        }
     }
 
-    /// Warns if Go instances may go on working on the queue while nobody moves its retries. They always name their queue.
-    fn warn_of_stranded_retries(&self, connection: &mut BoundedConnection) {
-        let store = &self.instance.store;
-        let mut stores = self.instance.stores();
-        stores.retain(|store| store.options.has_prefix());
-        // The stop has succeeded even if these calls fail.
-        let have_retries = connection.call_each(&stores, |store, connection| {
-            store.session(connection).retries().exist().unwrap_or(false)
-        });
-        if have_retries.contains(&true)
-            && store.session(connection).instances().count().is_ok_and(|instances| instances.count == 0)
-        {
-            log::warn!(
-                "group {:?}: the last Rust instance has stopped while failed tasks wait for a retry; they wait until one \
-                 starts again, because Go instances cannot see them; to go back to Go, follow \"Going back to Go\" in the guide",
-                store.keys.group,
-            );
-        }
+    /// Whether Go instances may go on working on the queue while nobody moves its retries. They always name their queue.
+    /// The stop has succeeded even if these calls fail.
+    fn strands_retries(queue: &QueueState, connection: &mut BoundedConnection) -> bool {
+        let mut session = queue.store.session(connection);
+        queue.store.options.has_prefix()
+            && session.retries().exist().unwrap_or(false)
+            && session.instances().count().is_ok_and(|instances| instances.count == 0)
     }
 }
 

@@ -175,7 +175,7 @@ impl Instance {
     pub(crate) fn note_records(&self, queue: &QueueState) {
         let is_first = queue.upkeep.record_written();
         if is_first {
-            self.wakeups.wake(Topic::UpkeepNeeded);
+            queue.wakeups.wake(Topic::UpkeepNeeded);
         }
     }
 

@@ -1,7 +1,7 @@
 //! The periodic work of every instance, which no single task causes.
 //!
 //! - `tr-keeper` does the chores of the whole instance, which [`run`] lists.
-//! - Each queue's `tr-heartbeat` does the [`queue_chores`].
+//! - Each queue's `tr-heartbeat` does the [`queue_chores`], and its `tr-records` looks after its [`records`].
 //! - `tr-listen` wakes a chore as soon as a notification arrives, and the [`poll`] makes up for lost ones.
 //!
 //! A *chore* is a function that returns when to run it next. A notification on its *topic* runs it earlier. A *Go
@@ -17,7 +17,7 @@ mod limits;
 mod overdue;
 mod poll;
 pub(crate) mod queue_chores;
-mod records;
+pub(crate) mod records;
 pub(super) mod state;
 mod thread_limit;
 
@@ -31,14 +31,13 @@ use self::history::{RECORD_RUNS_EVERY, record_runs};
 use self::leader_check::LeaderCheck;
 use self::overdue::end_overdue_tasks;
 use self::poll::PollState;
-use self::records::maintain_records;
 use super::instance::Instance;
 use crate::base::{Instant, log};
 use crate::election::{self, Event};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::callbacks::CallbackEvent;
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
-use crate::runner::store::{BoundedConnection, Notification, Subscriber, Topic};
+use crate::runner::store::{BoundedConnection, Notification, Subscriber, Topic, declare_schedules};
 
 /// How often this instance says that its schedules are still wanted. If Redis has lost them, they are back then.
 const DECLARE_EVERY: Duration = Duration::from_secs(60);
@@ -72,7 +71,6 @@ struct LastDeclaration {
 
 /// The thread `tr-keeper`: does the instance's chores and reports the election's errors, until `exiting` is set.
 pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) {
-    connection.shorten_calls_in_a_stall();
     let now = Instant::now();
     let chore = Chore::<InstanceChores<'_>>::new;
     // Each chore has the time of its first run, and returns that of its next.
@@ -98,8 +96,6 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
         }),
         chore(now, |state| Ok(Instant::now() + warn_of_go_leader(state.instance))),
         chore(now, |state| Ok(state.leader_check.run(state.instance, state.connection)?)),
-        chore(now, |state| Ok(maintain_records(state.instance, state.connection)?))
-            .woken_by(Topic::UpkeepNeeded),
         chore(now, |state| Ok(end_overdue_tasks(state.instance)?)),
     ];
 
@@ -135,6 +131,7 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
 ///
 /// Anybody can publish a message, so its content is not used.
 pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
+    let topics = Topic::subscribed(&instance.store, &instance.stores());
     subscriber.listen(&instance.exiting, LISTEN_LIMIT, |notification| {
         match notification {
             Notification::Subscribed => {
@@ -143,11 +140,16 @@ pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
                 // Messages may have been missed until now.
                 instance.wake_all();
             }
-            Notification::Message(channel, _) => {
-                if let Some(topic) = Topic::of_channel(channel) {
-                    instance.wake(topic);
+            Notification::Message(channel, _) => match topics.get(channel) {
+                // These can be frequent, so they wake only their own queue.
+                Some(&(Topic::UpkeepNeeded, store)) => {
+                    if let Some(queue) = instance.queues.iter().find(|queue| queue.store.name == store.name) {
+                        queue.wakeups.wake(Topic::UpkeepNeeded);
+                    }
                 }
-            }
+                Some(&(topic, _)) => instance.wake(topic),
+                None => {}
+            },
             Notification::Failed(error) => {
                 let action = "listen for new delayed tasks, schedules, the capacity and cancelled tasks";
                 instance.report_unless(&instance.exiting, Error::call(action, error));
@@ -213,10 +215,8 @@ impl InstanceChores<'_> {
         if is_due {
             // Marks this instance's start. If definitions of a schedule differ, the instance that started last wins.
             let is_first = declared.is_none();
-            let results = connection.call_each(&instance.schedules, |(store, schedules), connection| {
-                store.session(connection).schedules().declare(&instance.id, schedules, is_first)
-            });
-            Result::<(), _>::from_iter(results)?;
+            let queues = instance.schedules.iter().map(|(store, schedules)| (&**store, &schedules[..]));
+            declare_schedules(connection, &instance.id, &Vec::from_iter(queues), is_first)?;
             *declared = Some(LastDeclaration { at: now, interruptions });
         }
         Ok(now + CHECK_INTERRUPTIONS_EVERY)

@@ -1,6 +1,7 @@
 //! Declaring and running schedules.
 
 use super::*;
+use crate::runner::store::declare_schedules;
 
 const SCHEDULES: &str = "tests:queue:schedules:group";
 const DECLARATIONS: &str = "tests:queue:declarations:group";
@@ -32,7 +33,7 @@ fn declare_in(server: &Server, is_cluster: bool, timing: &str, task: &str, is_st
     record(server, task, server_ms(server));
     // Starts are ordered by the millisecond.
     thread::sleep(Duration::from_millis(2));
-    store.session(&mut connection).schedules().declare(task, &[schedule], is_start).expect("an answer");
+    declare_schedules(&mut connection, task, &[(&store, &[schedule])], is_start).expect("an answer");
 }
 
 fn record(server: &Server, id: &str, at: u64) {
@@ -249,12 +250,7 @@ fn a_look_and_a_renewal_cost_the_same_however_many_schedules_are_not_due() {
         }));
         let mut look = |is_first| {
             record(&server, "one", server_ms(&server));
-            leader
-                .chores
-                .store
-                .session(&mut leader.connection)
-                .schedules()
-                .declare("one", &schedules, is_first)
+            declare_schedules(&mut leader.connection, "one", &[(&leader.chores.store, &schedules)], is_first)
                 .expect("an answer");
             scheduler.declared.reconciled_at = None;
             leader.with(|term| scheduler.run(term)).expect("it leads");
@@ -302,7 +298,7 @@ fn a_set_that_is_applied_in_parts_arrives_whole_whatever_its_names_and_payloads(
         warning: None,
     }));
     for declared in [&schedules[..], &schedules[600..]] {
-        chores.store.session(&mut connection).schedules().declare("one", declared, true).expect("an answer");
+        declare_schedules(&mut connection, "one", &[(&chores.store, declared)], true).expect("an answer");
         record(&server, "one", server_ms(&server));
         let stored = chores.store.session(&mut connection).schedules().read_all().expect("an answer");
         let active = stored.iter().filter(|it| !it.is_retired).map(|it| (&it.name, &it.message));

@@ -101,8 +101,9 @@ mod tests {
         let redis = RedisStore::open(&proxy.url()).expect("a good URL");
         let store = QueueStore::new(redis, "g", &Queue::default()).expect("good names");
         let mut first = store.blocking_connection(&Arc::default(), CAP);
-        let mut others = Vec::from_iter((0..count).map(|_| first.another()));
         let pool = Arc::clone(&first.pool);
+        let another = |_| BoundedConnection::new(Arc::clone(&pool), first.borrow_limit, &first.stop, CAP);
+        let mut others = Vec::from_iter((0..count).map(another));
         first.send("key", &cmd("PING")).expect("it connects");
 
         proxy.hold();

@@ -1,11 +1,11 @@
-//! Keeps one slot or node of a cluster from holding up a thread that works for all of them.
+//! Keeps one slot or node of a cluster from holding up a thread that also calls others.
 
 use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::base::{Instant, locked};
 
-/// For how many call limits a stall lasts. It must end long before an instance's record does.
+/// For how many call limits a stall lasts. A cluster that is only slow makes no progress meanwhile.
 const LENGTH: u32 = 2;
 /// The part of its limit that a call gets meanwhile.
 const PART: u32 = 8;

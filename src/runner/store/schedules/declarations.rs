@@ -12,17 +12,17 @@
 
 use std::collections::BTreeMap;
 
-use redis::{Value, cmd};
+use redis::{Cmd, Value, cmd};
 use serde_json::json;
 
 use super::{ScheduleStore, not_read};
 use crate::base::{Instant, millis};
-use crate::redis::Reply;
+use crate::redis::{Reply, Request};
 use crate::runner::error::Error;
 use crate::runner::model::DeclaredSchedule;
 use crate::runner::store::registry::instances::INSTANCE_LASTS;
 use crate::runner::store::reply::{array, malformed, text_pairs, unsigned};
-use crate::runner::store::{ChoreFence, Script, script};
+use crate::runner::store::{BoundedConnection, ChoreFence, QueueKeys, QueueStore, Script, script};
 
 const DECLARE_SCHEDULES: Script = script!("schedules/declare");
 
@@ -49,14 +49,17 @@ struct Declaration<'a> {
     instances: Option<String>,
 }
 
-impl ScheduleStore<'_> {
-    /// Stores the schedules that an instance declares. `is_first` marks its first declaration since it started.
-    pub(crate) fn declare(
-        &mut self,
-        instance: &str,
-        schedules: &[DeclaredSchedule],
-        is_first: bool,
-    ) -> Result<(), Error> {
+/// Stores the schedules that an instance declares for each of these queues, in one round trip. `is_first` marks its first
+/// declaration since it started.
+pub(crate) fn declare_schedules(
+    connection: &mut BoundedConnection,
+    instance: &str,
+    queues: &[(&QueueStore, &[DeclaredSchedule])],
+    is_first: bool,
+) -> Result<(), Error> {
+    let Some((first, _)) = queues.first() else { return Ok(()) };
+    let instances = first.session(connection).schedules().instances_for_script();
+    let request = |(store, schedules): &(&QueueStore, &[DeclaredSchedule])| {
         let by_name = BTreeMap::from_iter(schedules.iter().map(|schedule| {
             (&schedule.name, [schedule.timing.as_str(), schedule.missed, &schedule.message])
         }));
@@ -64,16 +67,40 @@ impl ScheduleStore<'_> {
             action: if is_first { "start" } else { "renew" },
             instance,
             schedules: &json!(by_name).to_string(),
-            instances: self.instances_for_script(),
+            instances: instances.clone(),
         };
+        Request::one(&store.keys.schedules(), &declaration.command(&store.keys))
+    };
 
-        let key = self.session.keys.schedules();
-        self.send_declaration(declaration).map_err(|error| {
+    let replies = connection.send_each(&Vec::from_iter(queues.iter().map(request)));
+    for ((store, _), reply) in queues.iter().zip(replies.into_iter().flatten()) {
+        let key = store.keys.schedules();
+        reply.map_err(|error| {
             Error::call(format!("declare the schedules of periodic tasks in {key:?}"), error)
         })?;
-        Ok(())
     }
+    Ok(())
+}
 
+impl Declaration<'_> {
+    fn command(self, keys: &QueueKeys) -> Cmd {
+        let schedules = keys.schedules();
+        let declarations = keys.declarations();
+        let mut script_keys = vec![schedules.as_str(), &declarations];
+        if !keys.is_cluster {
+            script_keys.push(&keys.instances);
+        }
+
+        let mut eval = DECLARE_SCHEDULES.eval(&script_keys);
+        eval.arg(self.action).arg(self.instance).arg(self.schedules);
+        eval.arg(keys.schedules_channel())
+            .arg(millis(INSTANCE_LASTS))
+            .arg(self.instances.unwrap_or_default());
+        eval
+    }
+}
+
+impl ScheduleStore<'_> {
     /// Withdraws the schedules of an instance that is stopping.
     pub(crate) fn withdraw(&mut self, instance: &str) -> Result<(), Error> {
         let instances = self.instances_for_script();
@@ -112,19 +139,7 @@ impl ScheduleStore<'_> {
     /// Runs `declare.lua`, and returns its reply. It needs no fence, since its result does not depend on who leads.
     fn send_declaration(&mut self, declaration: Declaration<'_>) -> Reply {
         let keys = self.session.keys;
-        let schedules = keys.schedules();
-        let declarations = keys.declarations();
-        let mut script_keys = vec![schedules.as_str(), &declarations];
-        if !keys.is_cluster {
-            script_keys.push(&keys.instances);
-        }
-
-        let mut eval = DECLARE_SCHEDULES.eval(&script_keys);
-        eval.arg(declaration.action).arg(declaration.instance).arg(declaration.schedules);
-        eval.arg(keys.schedules_channel())
-            .arg(millis(INSTANCE_LASTS))
-            .arg(declaration.instances.unwrap_or_default());
-        self.session.send(&schedules, &eval)
+        self.session.send(&keys.schedules(), &declaration.command(keys))
     }
 
     /// The instance records, which show who is alive, as a JSON list. `None` on one server, where the script reads them.

@@ -15,6 +15,8 @@ pub(super) enum ClosedBy {
     UnreadPause,
     /// Acknowledging has not been checked since the start or the last error. If it fails, every task would run twice.
     UncheckedAcknowledgement,
+    /// A read has not found the consumer group.
+    MissingGroup,
     /// Entries are on their way back to the server, and a fetch would overtake them.
     ReturnInFlight,
 }

@@ -120,7 +120,7 @@ impl<'a> Reader<'a> {
             return false;
         }
 
-        if let Err(error) = queue.intake.prepare(self.shared_connection) {
+        if let Err(error) = queue.intake.prepare(self.shared_connection, &self.instance.callbacks) {
             self.back_off(index, error);
             return false;
         }
@@ -175,6 +175,7 @@ impl<'a> Reader<'a> {
             Ok(arrivals) => self.accept(arrivals),
             Err(error) => {
                 match indices {
+                    _ if may_lack_group(&error) => self.groups_missed(indices),
                     &[index] => self.read_failed(index, count, error),
                     _ => self.joint_read_failed(indices, count, &error),
                 }
@@ -200,10 +201,12 @@ impl<'a> Reader<'a> {
         let unready = Vec::from_iter(
             queues.filter(|queue| is_recovery_due(queue) || instance.must_identify_server(queue)),
         );
-        Result::<(), _>::from_iter(connection.call_each(&unready, |queue, connection| {
+        // While this thread sees to the first, the reclaimers do the same for the others.
+        unready.iter().skip(1).for_each(|queue| queue.intake.wake_reclaimer());
+        for queue in unready {
             recover(instance, queue, connection)?;
-            instance.identify_server(queue, connection)
-        }))?;
+            instance.identify_server(queue, connection)?;
+        }
         // A stop would otherwise have to wait for this call.
         if instance.stopping.is_set() {
             return Ok(Vec::new());
@@ -276,17 +279,16 @@ impl<'a> Reader<'a> {
         outcomes
     }
 
-    /// Handles a failed read of `count` entries from one queue: creates the consumer group if it may be missing, and
-    /// otherwise reports the error and backs off.
+    /// Handles a read that may have failed because one of these queues has no consumer group.
+    fn groups_missed(&self, indices: &[usize]) {
+        for &index in indices {
+            self.sources[index].queue.intake.group_missed();
+        }
+    }
+
+    /// Reports a failed read of `count` entries from one queue, and backs off.
     fn read_failed(&mut self, index: usize, count: u32, error: CallError) {
         let queue = self.sources[index].queue;
-        if may_lack_group(&error) {
-            if let Err(error) = queue.intake.create_group(&mut self.connection, &self.instance.callbacks) {
-                self.back_off(index, error);
-            }
-            return;
-        }
-
         // The reply may have been too large to arrive in time.
         if error.outcome() == Outcome::Unknown {
             queue.intake.fetch_sizes().failed(count);
@@ -295,30 +297,17 @@ impl<'a> Reader<'a> {
         self.back_off(index, queue.intake.fetch_error(error));
     }
 
-    /// Handles a failed read from several queues. It creates their consumer groups if any may be missing. Otherwise each queue is
-    /// read by itself next, which shows whose error it is, so this only logs it and pauses briefly.
+    /// Handles a failed read from several queues. Each is read by itself next, which shows whose error it is, so this only logs
+    /// it and pauses briefly.
     fn joint_read_failed(&mut self, indices: &[usize], count: u32, error: &CallError) {
         log::debug!("could not fetch from several queues: {error}");
-        let Instance { callbacks, stopping, .. } = self.instance;
-        let queues = Vec::from_iter(indices.iter().map(|&index| self.sources[index].queue));
-        for queue in &queues {
+        for &index in indices {
+            let ReadSource { queue, has_failed, .. } = &mut self.sources[index];
+            *has_failed = true;
             queue.intake.request_fetch();
-        }
-
-        if may_lack_group(error) {
-            let results = self
-                .connection
-                .call_each(&queues, |queue, connection| queue.intake.create_group(connection, callbacks));
-            for (&index, result) in indices.iter().zip(results) {
-                self.sources[index].has_failed = result.is_err();
-            }
-            return;
-        }
-        for (&index, queue) in indices.iter().zip(queues) {
-            self.sources[index].has_failed = true;
             queue.intake.fetch_sizes().failed(count);
         }
-        stopping.wait(SHORT_SLEEP);
+        self.instance.stopping.wait(SHORT_SLEEP);
     }
 
     /// Reports a queue's error, and leaves that queue alone for a while.

@@ -19,7 +19,7 @@ use crate::runner::error::Error;
 use crate::runner::model::{LONGEST_OFFER_MS, first_gap};
 use crate::runner::shared::fetched::EntryBatch;
 use crate::runner::store::{BoundedConnection, ClaimRoom, Topic, unless_polled};
-use crate::runner::worker::holding::returns::return_withdrawn;
+use crate::runner::worker::holding::returns::{recover, return_withdrawn};
 use crate::runner::worker::holding::withdraw_waiting;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
@@ -113,7 +113,10 @@ impl<'a> Reclaimer<'a> {
     fn look(&mut self) -> Result<Duration, Error> {
         let intake = &self.queue.intake;
         self.return_stalled()?;
-        intake.prepare(self.connection)?;
+        intake.prepare(self.connection, &self.instance.callbacks)?;
+        recover(self.instance, self.queue, self.connection).map_err(|error| {
+            Error::call(format!("reclaim entries of the stream {:?}", self.queue.store.keys.stream), error)
+        })?;
 
         if intake.is_paused() {
             // Without room for an extra entry, the script would not search. The search hands back what dead instances

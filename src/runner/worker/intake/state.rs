@@ -165,6 +165,12 @@ impl QueueIntake {
         self.gate.set(ClosedBy::UncheckedAcknowledgement, true);
     }
 
+    /// Requires that the consumer group is created before the next fetch. The reclaimer may get to that first.
+    pub(super) fn group_missed(&self) {
+        self.gate.set(ClosedBy::MissingGroup, true);
+        self.wake_reclaimer();
+    }
+
     /// Makes a fetcher read the queue in its next turn, even if it was empty.
     pub(super) fn request_fetch(&self) {
         self.is_empty.store(false, Ordering::Relaxed);
@@ -204,7 +210,7 @@ impl QueueIntake {
         self.expects_refusals.swap(false, Ordering::Relaxed)
     }
 
-    fn wake_reclaimer(&self) {
+    pub(super) fn wake_reclaimer(&self) {
         self.wakeups.wake(Topic::EntriesReturned);
     }
 
@@ -234,7 +240,16 @@ impl QueueIntake {
     ///
     /// At the start and after an error, it checks that acknowledging works: otherwise, as on a server at `maxclients`,
     /// every task would run twice. At the start it also reads whether the queue is paused.
-    pub(super) fn prepare(&self, shared: &mut BoundedConnection) -> Result<(), Error> {
+    ///
+    /// A fetcher prepares its queues in turn. Their reclaimers do so at the same time, which leaves it little to do.
+    pub(super) fn prepare(
+        &self,
+        shared: &mut BoundedConnection,
+        callbacks: &CallbackQueue,
+    ) -> Result<(), Error> {
+        if self.gate.is(ClosedBy::MissingGroup) {
+            self.create_group(shared, callbacks)?;
+        }
         if self.gate.is(ClosedBy::UncheckedAcknowledgement) {
             let checked = self.store.session(shared).endings().check_acknowledge();
             checked.map_err(|error| self.fetch_error(error))?;
@@ -272,6 +287,7 @@ impl QueueIntake {
         // Read first: another thread can see the new group before this one has the reply.
         let had_group = self.has_group.load(Ordering::Acquire);
         let is_created = self.store.session(connection).consumer_group().create()?;
+        self.gate.set(ClosedBy::MissingGroup, false);
         if !is_created {
             return Ok(());
         }

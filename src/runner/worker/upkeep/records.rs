@@ -1,4 +1,6 @@
-//! The chore that forwards each queue's outbox, releases the locks that scripts have left, and deletes its expired records.
+//! The thread that forwards a queue's outbox, releases the locks that scripts have left, and deletes its expired records.
+//!
+//! On a cluster it has to wait for other nodes than its queue's, so it does nothing else.
 //!
 //! - *Records* are the results, batches of tasks and checkpoints that a queue stores.
 //! - The *outbox* holds the messages that a script could not deliver itself, as to another queue. An example is a
@@ -8,47 +10,44 @@
 
 use std::time::Duration;
 
+use crossbeam_channel::never;
+
 use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::store::{BoundedConnection, need_upkeep};
+use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
+use crate::runner::store::{BoundedConnection, Topic};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
-/// The interval while a queue has records. It also bounds the wait after another instance died while forwarding.
+/// The interval while the queue has records. It also bounds the wait after another instance died while forwarding.
 const UPKEEP_EVERY: Duration = Duration::from_secs(2);
-/// The interval while no queue has any, in case a notification was lost.
+/// The interval while it has none, in case a notification was lost.
 const IDLE_CHECK_EVERY: Duration = Duration::from_secs(5 * 60);
-/// For how many round trips forwarding, or releasing locks, may keep the other chores waiting. With fewer, most would go to
+/// For how many round trips forwarding, or releasing locks, may keep the other steps waiting. With fewer, most would go to
 /// starting and ending the step.
 const ROUND_TRIPS_PER_STEP: u32 = 8;
 /// The bounds of that time.
 const SHORTEST_STEP: Duration = Duration::from_millis(50);
 const LONGEST_STEP: Duration = Duration::from_millis(400);
 
-/// Maintains the records, locks and outbox of every queue, even if one fails. Returns the earliest time at which a queue
-/// needs that again, or the first error.
-pub(super) fn maintain_records(
-    instance: &Instance,
-    connection: &mut BoundedConnection,
-) -> Result<Instant, Error> {
-    let began = Instant::now();
-    let needs = need_upkeep(connection, &instance.stores());
-    let time_per_step = (began.elapsed() * ROUND_TRIPS_PER_STEP).clamp(SHORTEST_STEP, LONGEST_STEP);
+/// The thread `tr-records`: maintains a queue's records, locks and outbox, until `exiting` is set.
+pub(crate) fn run(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
+    connection.shorten_calls_in_a_stall();
+    let chore = Chore::new(Instant::now(), |(instance, queue, connection): &mut RecordChore<'_>| {
+        let pause = maintain_queue(instance, queue, connection)?;
+        Ok(Instant::now() + pause)
+    });
 
-    let mut queues = Vec::new();
-    for (queue, needs_upkeep) in instance.queues.iter().zip(&needs) {
-        if let &Ok(needs_upkeep) = needs_upkeep {
-            queue.upkeep.records_checked(needs_upkeep);
-            queues.extend(needs_upkeep.then_some(queue));
-        }
+    let Instance { callbacks, exiting, .. } = instance;
+    let chores = vec![chore.woken_by(Topic::UpkeepNeeded)];
+    let mut chore_loop = ChoreLoop { chores, wakeups: &queue.wakeups, callbacks, exiting };
+    let mut state = (instance, queue, connection);
+    while !matches!(chore_loop.wait(&never::<()>()), WakeReason::Ending) {
+        chore_loop.run_all_due(&mut state);
     }
-    let pauses = connection
-        .call_each(&queues, |queue, connection| maintain_queue(instance, queue, connection, time_per_step));
-
-    Result::<Vec<_>, _>::from_iter(needs)?;
-    let until_next = Result::<Vec<_>, _>::from_iter(pauses)?.into_iter().min();
-    Ok(Instant::now() + until_next.unwrap_or(IDLE_CHECK_EVERY))
 }
+
+type RecordChore<'a> = (&'a Instance, &'a QueueState, &'a mut BoundedConnection);
 
 /// Deletes a queue's expired records and finished tasks, releases the locks of its ended tasks, and forwards its outbox.
 /// Reports each batch that has expired before it finished.
@@ -58,9 +57,16 @@ fn maintain_queue(
     instance: &Instance,
     queue: &QueueState,
     connection: &mut BoundedConnection,
-    time_per_step: Duration,
 ) -> Result<Duration, Error> {
     let mut session = queue.store.session(connection);
+    let began = Instant::now();
+    let needs_upkeep = session.records().need_upkeep()?;
+    let time_per_step = (began.elapsed() * ROUND_TRIPS_PER_STEP).clamp(SHORTEST_STEP, LONGEST_STEP);
+    queue.upkeep.records_checked(needs_upkeep);
+    if !needs_upkeep {
+        return Ok(IDLE_CHECK_EVERY);
+    }
+
     let pruned = session.records().prune()?;
     for id in pruned.expired_batches {
         let what = format!(
