@@ -787,9 +787,10 @@ impl Builder {
 
     /// How many threads fetch tasks, each with its own connection and consumer.
     ///
-    /// Defaults to 1.
+    /// Defaults to 1. If [`batch`](Self::batch) is not set either, a runner with several queues may open a second connection
+    /// for a backlog on a distant server, and keep two smaller fetches in flight.
     pub fn fetchers(mut self, fetchers: u32) -> Self {
-        self.settings.fetchers = fetchers;
+        self.settings.fetchers = Some(fetchers);
         self
     }
 
@@ -805,7 +806,7 @@ impl Builder {
     /// After large tasks, a fetch asks for fewer. A task that was handed back runs before newer ones, on the next free
     /// worker of any instance. `XPENDING` lists both prefetched and handed-back tasks.
     ///
-    /// Defaults to 100, or to 2,500 if even the fastest fetch has taken half a millisecond or more.
+    /// Defaults to 100, or to at most 2,500 if even the fastest fetch has taken half a millisecond or more.
     #[doc(alias = "prefetch")]
     pub fn batch(mut self, batch: u32) -> Self {
         self.settings.batch = Some(batch);

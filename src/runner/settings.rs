@@ -312,7 +312,7 @@ pub(crate) struct Settings {
     pub(crate) workers: u32,
     pub(crate) max_workers: Option<u32>,
     pub(crate) autoscale: Option<Autoscale>,
-    pub(crate) fetchers: u32,
+    pub(crate) fetchers: Option<u32>,
     /// `None` follows the round trip.
     pub(crate) batch: Option<u32>,
     pub(crate) block: Duration,
@@ -338,7 +338,7 @@ impl Default for Settings {
             workers: 10,
             max_workers: None,
             autoscale: None,
-            fetchers: 1,
+            fetchers: None,
             batch: None,
             block: Duration::from_secs(5),
             call_limit: Duration::from_secs(2),
@@ -372,6 +372,10 @@ impl Settings {
     /// The most entries that one fetch asks for. Only for a distant server does the script save more than it costs.
     pub(crate) fn batch_for(&self, round_trip: Duration) -> u32 {
         self.batch.unwrap_or(if round_trip < FAR_ROUND_TRIP { MAX_PLAIN_READ } else { FAR_BATCH })
+    }
+
+    pub(crate) fn fetchers(&self) -> u32 {
+        self.fetchers.unwrap_or(1)
     }
 
     pub(crate) fn largest_batch(&self) -> u32 {
@@ -417,7 +421,7 @@ impl Settings {
         let numbers = [
             ("workers", self.workers, MAX_THREADS),
             ("max_workers", max_workers, MAX_THREADS),
-            ("fetchers", self.fetchers, MAX_THREADS),
+            ("fetchers", self.fetchers(), MAX_THREADS),
             ("batch", self.largest_batch(), MAX_BATCH),
             ("failed_task_tries", self.failed_task_tries, u32::MAX),
         ];

@@ -7,6 +7,7 @@
 //! | Thread | Job | Ends |
 //! |---|---|---|
 //! | `tr-watch` | On a cluster with several queues: waits for the tasks of one | when the stop begins |
+//! | `tr-assist` | With several queues on a distant server: keeps a second fetch in flight | when the stop begins |
 //! | `tr-results` | In any client: wakes those who wait for one queue's results and batches | about 10 s after the last wait, or on stop |
 //! | `tr-chores` | On the leader: does the chores of the queues other than the main one | with the term |
 //! | `tr-call` | Takes one queue through a step of the stop, or on a cluster reads its metrics | with that step |

@@ -110,6 +110,12 @@ fn spawn_fetchers(instance: &Arc<Instance>, threads: &Threads) -> Result<(), Err
         }
     }
 
+    if instance.has_assistant() {
+        let consumer = consumers[1].clone();
+        spawn_connected(instance, threads, "tr-assist", false, move |instance, connection| {
+            fetch::assist(instance, &consumer, connection);
+        })?;
+    }
     for (number, consumer) in consumers.into_iter().enumerate().skip(1) {
         let name = format!("tr-fetch-{number}");
         spawn_connected(instance, threads, &name, false, move |instance, connection| {

@@ -32,7 +32,7 @@ use crate::runner::worker::instance::health::HealthState;
 use crate::runner::worker::instance::poll_permit::PollPermit;
 use crate::runner::worker::instance::queue::QueueState;
 use crate::runner::worker::instance::{Instance, QueueSchedules, TaskCounters};
-use crate::runner::worker::intake::state::IdleFetchers;
+use crate::runner::worker::intake::state::Fetchers;
 use crate::runner::worker::running::handler::Handler;
 use crate::runner::worker::running::metrics::{QueueCounters, TaskMetricsByQueue};
 use crate::runner::worker::settling;
@@ -261,7 +261,7 @@ impl SharedParts {
             scopes,
             monitored,
             schedules,
-            idle_fetchers: IdleFetchers::default(),
+            fetchers: Fetchers::default(),
             settings: self.settings,
             handlers,
             hooks,

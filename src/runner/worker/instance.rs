@@ -16,7 +16,7 @@ use self::health::HealthState;
 use self::poll_permit::PollPermit;
 use self::queue::QueueState;
 use super::holding::pool::Pool;
-use super::intake::state::IdleFetchers;
+use super::intake::state::Fetchers;
 use super::running::handler::Handler;
 use super::running::metrics::QueueCounters;
 use super::running::suspects::RunningSuspects;
@@ -47,7 +47,7 @@ pub(crate) struct Instance {
     pub(crate) monitored: Vec<Arc<QueueStore>>,
     /// The schedules that are declared here, by the queue of their tasks.
     pub(crate) schedules: Vec<QueueSchedules>,
-    pub(crate) idle_fetchers: IdleFetchers,
+    pub(crate) fetchers: Fetchers,
     pub(crate) wakeups: Wakeups,
     pub(crate) settings: Arc<Settings>,
     pub(crate) handlers: TasksByName<Handler>,
@@ -118,6 +118,13 @@ impl Instance {
         self.queues.len() > 1 && (has_cap || !self.store.reads_queues_together())
     }
 
+    /// Whether the fetcher has an [assistant](super::intake::fetch::assist). Two small fetches keep a light queue waiting less
+    /// than a large one does.
+    pub(crate) fn has_assistant(&self) -> bool {
+        let has_defaults = self.settings.fetchers.is_none() && self.settings.batch.is_none();
+        has_defaults && self.queues.len() > 1 && !self.has_watchers()
+    }
+
     /// Prepares for the next task of a queue's limits: upkeep admits it in time, and a worker may stay free for it.
     pub(crate) fn plan_admission(&self, queue: &QueueState, next: NextAdmission) {
         if let Some(timer) = next.timer {
@@ -132,7 +139,7 @@ impl Instance {
     /// The names of this instance's consumers, which are the same in each queue. Number 0 claims, one follows for each
     /// fetcher, and the watchers, if there are any, share one more.
     pub(crate) fn consumers(&self) -> Vec<String> {
-        let last = self.settings.fetchers as usize + usize::from(self.has_watchers());
+        let last = self.settings.fetchers() as usize + usize::from(self.has_watchers());
         (0..=last).map(|number| self.store.keys.consumer(&self.host, number)).collect()
     }
 

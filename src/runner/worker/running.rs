@@ -74,7 +74,7 @@ fn work(instance: &Arc<Instance>) {
         // A fetcher may be waiting for room under the cap. The drop makes that room, so it comes before the wake-up.
         drop(busy);
         if queue.cap.is_some() {
-            instance.idle_fetchers.capped_task_ended();
+            instance.fetchers.capped_task_ended();
         }
         last_run = Some(run);
     }

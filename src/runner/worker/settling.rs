@@ -72,7 +72,7 @@ pub(crate) fn run(
 
         // Growing tasks pile up while the server is out of memory.
         settler.end_cancelled_growing();
-        queue.intake.unsettled_counted(settler.load(), &instance.idle_fetchers);
+        queue.intake.unsettled_counted(settler.load(), &instance.fetchers);
 
         settler.confirm_flushes(&mut context);
     }

@@ -1,5 +1,6 @@
 //! Several queues that share an instance's workers, and pausing one of them.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -97,9 +98,11 @@ fn a_fetch_from_several_queues_keeps_their_weights() {
 #[test]
 fn a_burst_of_slow_tasks_gets_the_workers_only_by_its_weight() {
     let (near, (far, proxy), [node]) = (Server::start(), distant_server(), nodes());
-    for (url, runner_url) in
-        [(near.url(), near.url()), (far.url(), proxy.url()), (node.cluster_url(), node.cluster_url())]
-    {
+    for (server, url, runner_url) in [
+        (&near, near.url(), near.url()),
+        (&far, far.url(), proxy.url()),
+        (&node, node.cluster_url(), node.cluster_url()),
+    ] {
         fill(&url, "urgent", 3000);
         let (began, queues) = unbounded();
         let work = move |context: &Context, queue: String| -> TaskResult {
@@ -122,6 +125,30 @@ fn a_burst_of_slow_tasks_gets_the_workers_only_by_its_weight() {
         // The weights give 800. A slow task can start early when no urgent one is at hand.
         let between: usize = (0..8).map(|_| until_bulk()).sum();
         assert!(between >= 400, "{url}: {between}");
+        // Whatever is fetched starts soon, so few may be fetched beyond one for each worker.
+        let fetched = server.command(&["XPENDING", "shop:bulk", "shop"]).list()[0].int();
+        assert!(fetched <= 15, "{url}: {fetched}");
+    }
+}
+
+/// A fetch is recognised by its script's limit in bytes.
+#[test]
+#[ignore = "slow"]
+fn a_distant_backlog_beside_another_queue_is_fetched_over_two_connections() {
+    let (server, proxy) = distant_server();
+    let builder = TaskRunner::builder(proxy.url(), "shop").call_limit(CAP).add_queue("light");
+    // So many workers have room for two fetches at any speed.
+    let (_runner, queues) = start(builder.workers(1000));
+
+    let mut commands = server.monitor(CAP);
+    let mut fetchers = HashSet::new();
+    while fetchers.len() < 2 {
+        fill(&server.url(), "queue", 3000);
+        assert_eq!(shares(&queues, 3000), [0, 3000, 0]);
+        server.command(&["ECHO", "drained"]);
+        let until_drained = commands.by_ref().take_while(|line| !line.contains("drained"));
+        let fetches = until_drained.filter(|line| line.contains(r#" "1048576" "#));
+        fetchers.extend(fetches.filter_map(|line| Some(line.split(' ').nth(2)?.to_owned())));
     }
 }
 

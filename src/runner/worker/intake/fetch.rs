@@ -5,44 +5,63 @@
 //!
 //! When all queues are empty, a fetcher blocks on them, unless they have [watchers](super::watch).
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::reader::{ReadOutcome, Reader, SHORT_SLEEP};
-use super::rules::{FetchStep, OVERTAKE_EVERY, blocking_count, blocking_time, may_overtake, next_fetch};
+use super::rules::{
+    FetchStep, OVERTAKE_EVERY, assisted_batch, blocking_count, blocking_time, may_overtake, next_fetch,
+};
 use super::throughput::Throughput;
 use crate::base::Instant;
 use crate::runner::model::{FetchDemand, Turn};
 use crate::runner::settings::FAR_ROUND_TRIP;
 use crate::runner::store::BoundedConnection;
+use crate::runner::worker::holding::pool::Reservation;
 use crate::runner::worker::instance::Instance;
 
 /// The thread `tr-fetch-N`: fetches new entries as this consumer, until the task runner stops.
 pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut BoundedConnection) {
-    let Instance { pool, queues, settings, stopping, .. } = instance;
-    let mut fetcher = Fetcher {
-        instance,
-        reader: Reader::new(instance, queues, consumer, shared_connection),
-        short_reads: 0,
-    };
-    let mut throughput = Throughput::new(Instant::now());
+    let Instance { pool, fetchers, stopping, .. } = instance;
+    let mut fetcher = Fetcher::new(instance, consumer, shared_connection);
 
     while !stopping.is_set() {
         let finished = pool.finished();
-        let workers = pool.threads() as u64;
-        let round_trip = fetcher.reader.round_trip();
-        throughput.measure(finished, workers, round_trip * (1 + fetcher.short_reads), Instant::now());
+        // The reservation must last until the entries are in the pool. Otherwise other fetchers would take the
+        // workers for idle, and fetch entries for them too.
+        let Some(reservation) = fetcher.reserve() else {
+            let timeout = fetcher.overtake_prefetched();
+            pool.wait_for_room(finished + fetcher.throughput.least_room(), timeout, stopping);
+            continue;
+        };
 
-        let most_per_fetch = settings.batch_for(round_trip);
-        let fetch_count =
-            |idle, reserved| throughput.fetch_count(idle, reserved, settings.fetchers).min(most_per_fetch);
-        match pool.reserve(fetch_count) {
-            // The reservation must last until the entries are in the pool. Otherwise other fetchers would take the
-            // workers for idle, and fetch entries for them too.
-            Some(reservation) => fetcher.fetch_next(reservation.count(), &throughput),
-            None => {
-                let timeout = fetcher.overtake_prefetched();
-                pool.wait_for_room(finished + throughput.least_room(), timeout, stopping);
+        let count = reservation.count();
+        match fetcher.next_step(count) {
+            FetchStep::Sleep => fetcher.sleep(),
+            FetchStep::Block(empty) => fetcher.wait_for_entries(&empty, count),
+            FetchStep::Turns(order) => {
+                if Some(count) == fetcher.assisted_batch() {
+                    fetchers.assistant.wake();
+                }
+                fetcher.take_turns(&order, count);
             }
+        }
+    }
+}
+
+/// The thread `tr-assist`: keeps a second fetch in flight for as long as the workers have room for both. It never waits for
+/// entries, and so needs no connection until a distant backlog does.
+pub(crate) fn assist(instance: &Instance, consumer: &str, shared_connection: &mut BoundedConnection) {
+    let Instance { fetchers, stopping, .. } = instance;
+    let mut fetcher = Fetcher::new(instance, consumer, shared_connection);
+
+    while fetchers.assistant.wait(stopping, Duration::MAX) {
+        while !stopping.is_set()
+            && let Some(reservation) = fetcher.reserve()
+            && Some(reservation.count()) == fetcher.assisted_batch()
+            && let FetchStep::Turns(order) = fetcher.next_step(reservation.count())
+        {
+            fetcher.take_turns(&order, reservation.count());
         }
     }
 }
@@ -51,19 +70,44 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut
 struct Fetcher<'a> {
     instance: &'a Instance,
     reader: Reader<'a>,
+    throughput: Throughput,
     /// How many backlogs take a round trip of their own for less than a full fetch. The workers need enough at hand to
     /// outlast all those.
     short_reads: u32,
 }
 
-impl Fetcher<'_> {
-    /// Fetches up to `count` entries, or waits for any queue to have some.
-    fn fetch_next(&mut self, count: u32, throughput: &Throughput) {
+impl<'a> Fetcher<'a> {
+    fn new(instance: &'a Instance, consumer: &str, shared_connection: &'a mut BoundedConnection) -> Self {
+        let reader = Reader::new(instance, &instance.queues, consumer, shared_connection);
+        Self { instance, reader, throughput: Throughput::new(Instant::now()), short_reads: 0 }
+    }
+
+    /// Reserves the room for one fetch, if the pool has any.
+    fn reserve(&mut self) -> Option<Reservation<'a>> {
+        let Instance { pool, settings, fetchers, .. } = self.instance;
+        let round_trip = fetchers.round_trip();
+        let round = round_trip * (1 + self.short_reads);
+        self.throughput.measure(pool.finished(), pool.threads() as u64, round, Instant::now());
+
+        let batch = self.assisted_batch().unwrap_or(settings.batch_for(round_trip));
+        pool.reserve(|idle, reserved| {
+            self.throughput.fetch_count(idle, reserved, settings.fetchers()).min(batch)
+        })
+    }
+
+    /// The size of a full fetch, if two may be in flight. They can overtake each other, which a single worker would show.
+    fn assisted_batch(&self) -> Option<u32> {
+        let Instance { pool, fetchers, .. } = self.instance;
+        assisted_batch(fetchers.round_trip()).filter(|_| self.instance.has_assistant() && pool.threads() > 1)
+    }
+
+    /// Plans a fetch of up to `count` entries.
+    fn next_step(&mut self, count: u32) -> FetchStep {
         let pool = &self.instance.pool;
         let mut demand = self.usable_queues();
         // With very short tasks, a turn covers a few milliseconds of work. Even a light queue then fills its read.
-        demand.longest_turn = u32::try_from(throughput.least_room()).unwrap_or(u32::MAX).max(count);
-        demand.most_held = throughput.ahead().saturating_add(pool.threads() as u64);
+        demand.longest_turn = u32::try_from(self.throughput.least_room()).unwrap_or(u32::MAX).max(count);
+        demand.most_held = self.throughput.ahead().saturating_add(pool.threads() as u64);
 
         let plan = pool.plan_fetch(&demand);
         if !self.instance.store.reads_queues_together() {
@@ -71,12 +115,7 @@ impl Fetcher<'_> {
                 |turn: &&Turn| turn.most < demand.longest_turn && demand.ready.contains(&turn.queue);
             self.short_reads = plan.iter().filter(is_short).count() as u32;
         }
-
-        match next_fetch(plan, &demand.ready, |index| self.reader.since_read(index)) {
-            FetchStep::Sleep => self.sleep(),
-            FetchStep::Block(empty) => self.wait_for_entries(&empty, count),
-            FetchStep::Turns(order) => self.take_turns(&order, count),
-        }
+        next_fetch(plan, &demand.ready, |index| self.reader.since_read(index))
     }
 
     /// Takes up to `count` entries from these queues, in their order. Entries that were handed back are older than a queue's new
@@ -113,7 +152,7 @@ impl Fetcher<'_> {
         let Instance { queues, store, .. } = self.instance;
         // Several queues need a script. On a nearby server, that costs a backlog more than a round trip does.
         let is_near_backlog =
-            self.reader.round_trip() < FAR_ROUND_TRIP && !queues[order[0].queue].intake.is_empty();
+            self.instance.fetchers.round_trip() < FAR_ROUND_TRIP && !queues[order[0].queue].intake.is_empty();
         if is_near_backlog || !store.reads_queues_together() {
             return 1;
         }
@@ -129,7 +168,7 @@ impl Fetcher<'_> {
 
     /// Sleeps briefly, or until a queue may have become usable.
     fn sleep(&self) {
-        self.instance.idle_fetchers.wakeup.wait(&self.instance.stopping, SHORT_SLEEP);
+        self.instance.fetchers.wakeup.wait(&self.instance.stopping, SHORT_SLEEP);
     }
 
     /// Sorts the queues that may be read now by whether they probably have entries. Leaves out those that a watcher reads.
@@ -159,7 +198,10 @@ impl Fetcher<'_> {
     fn wait_for_entries(&mut self, empty: &[Turn], room: u32) {
         let leaves_queue_out = empty.len() < self.instance.queues.len();
         let block = blocking_time(self.instance.settings.block, leaves_queue_out);
+        let blocked = &self.instance.fetchers.blocked;
+        blocked.fetch_add(1, Ordering::SeqCst);
         self.read(empty, blocking_count(empty.len(), room), Some(block));
+        blocked.fetch_sub(1, Ordering::SeqCst);
     }
 
     /// Under strict priority, fetches into a full pool from the queues that outrank those waiting there. The workers may be
@@ -189,7 +231,7 @@ impl Fetcher<'_> {
             order.push(Turn { queue: index, most: u32::MAX });
         }
         // Together, the fetchers ask for one entry for each worker.
-        self.take_turns(&order, pool.target().div_ceil(settings.fetchers));
+        self.take_turns(&order, pool.target().div_ceil(settings.fetchers()));
         OVERTAKE_EVERY
     }
 

@@ -38,8 +38,6 @@ pub(super) struct Reader<'a> {
     /// Its own connection, on which a read may block.
     connection: BoundedConnection,
     sources: Vec<ReadSource<'a>>,
-    /// How long the fastest read took.
-    round_trip: Option<Duration>,
 }
 
 /// What a reader keeps for each queue.
@@ -90,14 +88,8 @@ impl<'a> Reader<'a> {
             consumer: consumer.into(),
             connection: instance.store.blocking_connection(&instance.exiting, shared_connection.call_limit()),
             shared_connection,
-            round_trip: None,
             sources: queues.iter().map(source).collect(),
         }
-    }
-
-    /// How long the fastest read took, or zero before the first.
-    pub(super) fn round_trip(&self) -> Duration {
-        self.round_trip.unwrap_or_default()
     }
 
     /// How long ago a queue was last read successfully.
@@ -193,7 +185,7 @@ impl<'a> Reader<'a> {
         indices: &[usize],
         request: &ReadRequest<'_>,
     ) -> Result<Vec<ArrivedEntries<'a>>, CallError> {
-        let Self { instance, connection, round_trip, sources, .. } = self;
+        let Self { instance, connection, sources, .. } = self;
         let first = request.queues[0].store;
         let interruptions = first.interruptions();
 
@@ -225,7 +217,7 @@ impl<'a> Reader<'a> {
                 );
                 let began = Instant::now();
                 let found = read_new(connection, request, &instance.stopping)?;
-                *round_trip = Some(began.elapsed().min(round_trip.unwrap_or(Duration::MAX)));
+                instance.fetchers.read_took(began.elapsed());
 
                 let arrival = |((found, confirmation), &index): (_, &usize)| ArrivedEntries {
                     index,

@@ -8,6 +8,7 @@
 //! Suspects start with a *gap* between them, so that a crash shows which is to blame. The *allowance* permits one claim
 //! of a suspect while another runs here.
 
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -142,7 +143,7 @@ impl<'a> Reclaimer<'a> {
         }
 
         let returned = return_withdrawn(instance, queue, self.connection);
-        queue.intake.return_ended(&instance.idle_fetchers);
+        queue.intake.return_ended(&instance.fetchers);
         returned
     }
 
@@ -213,11 +214,11 @@ impl<'a> Reclaimer<'a> {
     }
 }
 
-/// Whether a fetcher may be blocked in a read, where it does not notice returned entries. A single fetcher blocks only
-/// when no queue has entries for it. Of several, one may be blocked at any time.
+/// Whether a fetcher may be blocked in a read, where it does not notice returned entries. It is about to block
+/// when no queue has entries for it.
 fn may_have_blocked_fetcher(instance: &Instance) -> bool {
     let has_nothing = |queue: &QueueState| queue.intake.is_empty() || queue.intake.is_paused();
-    instance.settings.fetchers > 1 || instance.queues.iter().all(has_nothing)
+    instance.fetchers.blocked.load(Ordering::SeqCst) > 0 || instance.queues.iter().all(has_nothing)
 }
 
 /// Moves failed tasks that are due back to the stream. Usually the leader has done so already, but a Go leader

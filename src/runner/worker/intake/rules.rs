@@ -9,7 +9,7 @@ use std::time::Duration;
 use crate::base::Instant;
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::model::Turn;
-use crate::runner::settings::MAX_PLAIN_READ;
+use crate::runner::settings::{FAR_BATCH, FAR_ROUND_TRIP, MAX_PLAIN_READ};
 
 /// How long a queue counts as empty while others have entries.
 const EMPTY_FOR: Duration = Duration::from_millis(2);
@@ -54,6 +54,14 @@ pub(super) fn next_fetch(
         plan.drain(..empty_at_front);
     }
     FetchStep::Turns(plan)
+}
+
+/// How many entries each of two fetches in flight asks for, or `None` if the server is near enough for a single small one.
+///
+/// A light queue's task waits for the fetch that brings it. This many take the server about as long as the network does.
+pub(super) fn assisted_batch(round_trip: Duration) -> Option<u32> {
+    let count = (round_trip.as_micros() / 5).clamp((2 * MAX_PLAIN_READ).into(), FAR_BATCH.into());
+    (round_trip >= FAR_ROUND_TRIP).then_some(count as u32)
 }
 
 /// Whether a fetcher without room may read an urgent queue now. Its returned entries must go before any new ones.

@@ -4,7 +4,7 @@
 //! pending ones. The *gate* holds the reasons for which the queue takes in nothing. A task is *refused* if an instance
 //! could not read its payload. A method that is named after an event records that the event has happened.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -17,16 +17,32 @@ use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BatchSizer, BoundedConnection, QueueStore, Topic};
 use crate::runner::worker::instance::settler_load::SettlerLoad;
 
-/// Wakes a fetcher that sleeps because it has no queue to read.
+/// What an instance's fetchers share.
 #[derive(Default)]
-pub(crate) struct IdleFetchers {
+pub(crate) struct Fetchers {
+    /// Wakes one that sleeps because it has no queue to read.
     pub(super) wakeup: Wakeup,
+    /// Wakes the [assistant](super::fetch::assist).
+    pub(super) assistant: Wakeup,
+    /// How many are in a read that blocks.
+    pub(super) blocked: AtomicU32,
+    fastest_read: Mutex<Option<Duration>>,
 }
 
-impl IdleFetchers {
+impl Fetchers {
     /// A task has ended in a queue with a cap on its workers, so that queue has room again.
     pub(crate) fn capped_task_ended(&self) {
         self.wakeup.wake();
+    }
+
+    /// How long the fastest read took, or zero before the first.
+    pub(super) fn round_trip(&self) -> Duration {
+        locked(&self.fastest_read).unwrap_or_default()
+    }
+
+    pub(super) fn read_took(&self, time: Duration) {
+        let mut fastest = locked(&self.fastest_read);
+        *fastest = Some(time.min(fastest.unwrap_or(time)));
     }
 }
 
@@ -89,7 +105,7 @@ impl QueueIntake {
     }
 
     /// The settler has counted the outcomes that wait to be stored. Intake stops while there are too many.
-    pub(crate) fn unsettled_counted(&self, load: SettlerLoad, fetchers: &IdleFetchers) {
+    pub(crate) fn unsettled_counted(&self, load: SettlerLoad, fetchers: &Fetchers) {
         let has_changed = self.gate.set(ClosedBy::BusySettler, load != SettlerLoad::Normal);
         self.gate.set(ClosedBy::StuckSettler, load == SettlerLoad::Stuck);
         if has_changed && load == SettlerLoad::Normal {
@@ -198,7 +214,7 @@ impl QueueIntake {
     }
 
     /// Lets the fetchers go on, if they had to wait for entries to be handed back.
-    pub(super) fn return_ended(&self, fetchers: &IdleFetchers) {
+    pub(super) fn return_ended(&self, fetchers: &Fetchers) {
         let was_in_flight = self.gate.set(ClosedBy::ReturnInFlight, false);
         if was_in_flight {
             fetchers.wakeup.wake();

@@ -32,7 +32,7 @@ pub(crate) fn watch(
     while !instance.stopping.is_set() {
         if watcher.may_read() {
             watcher.wait_for_entries();
-            instance.idle_fetchers.wakeup.wake();
+            instance.fetchers.wakeup.wake();
         } else {
             queue.intake.watcher.wait(&instance.stopping, SHORT_SLEEP);
         }
@@ -94,7 +94,7 @@ impl Watcher<'_> {
             return 0;
         }
 
-        let round_trip = self.reader.round_trip();
+        let round_trip = self.instance.fetchers.round_trip();
         self.throughput.measure(pool.finished(), pool.threads() as u64, round_trip, Instant::now());
         // Idle workers do not count, since a long task could take them. The room that fetchers have reserved does, since one
         // of them nearly always has all of it.

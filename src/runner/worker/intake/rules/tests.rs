@@ -42,6 +42,12 @@ fn an_empty_queue_that_would_go_first_is_checked_every_two_milliseconds() {
 }
 
 #[test]
+fn two_fetches_in_flight_grow_with_the_distance_and_always_count_their_bytes() {
+    let sizes = [400, 500, 1500, 5000, 50_000].map(|micros| assisted_batch(Duration::from_micros(micros)));
+    assert_eq!(sizes, [None, Some(200), Some(300), Some(1000), Some(2500)]);
+}
+
+#[test]
 fn a_full_pool_lets_urgent_queues_overtake_every_ten_milliseconds() {
     assert_eq!([9, 10].map(|ms| may_overtake(MS(ms), false)), [false, true]);
     assert!(!may_overtake(MS(10), true));
