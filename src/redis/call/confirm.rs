@@ -104,6 +104,18 @@ impl Connection {
         demand: Demand,
         deadline: &Deadline,
     ) -> Result<(), Unconfirmed> {
+        self.confirm_unless_silent(key, response, demand, deadline, Duration::MAX)
+    }
+
+    /// Also fails once a reply is late by `reply_limit`.
+    fn confirm_unless_silent(
+        &mut self,
+        key: &str,
+        response: &mut Response,
+        demand: Demand,
+        deadline: &Deadline,
+        reply_limit: Duration,
+    ) -> Result<(), Unconfirmed> {
         let is_unwritten = |reply: &Reply| reply.as_ref().is_err_and(|it| it.outcome() != Outcome::Unknown);
         let node = response.route.last_node.clone();
         let Some(server) = node.or_else(|| self.last_server.clone()) else { return Ok(()) };
@@ -111,8 +123,14 @@ impl Connection {
             return Ok(());
         }
 
-        let mut write =
-            Write { connection: self, key, server: &server, route: &mut response.route, deadline };
+        let mut write = Write {
+            connection: self,
+            key,
+            server: &server,
+            route: &mut response.route,
+            deadline,
+            reply_limit,
+        };
         write.confirm(response.wait.take(), demand).map_err(|cause| {
             let topology = &self.connector.endpoint.topology;
             let has_moved = matches!(topology, Topology::Sentinel(sentinels) if sentinels.have_left(&server));
@@ -129,15 +147,23 @@ impl Connection {
 
     /// Like [`confirm`](Self::confirm) for [calls that shared a round trip](Self::call_together). It asks each server once, and
     /// puts any failure into the replies.
+    ///
+    /// The servers are asked in turn. One that has stopped answering fails after `reply_limit`, which leaves time for the others.
     #[cfg(feature = "runner")]
-    pub(crate) fn confirm_together(&mut self, key: &str, responses: &mut [Response], deadline: &Deadline) {
+    pub(crate) fn confirm_together(
+        &mut self,
+        key: &str,
+        responses: &mut [Response],
+        deadline: &Deadline,
+        reply_limit: Duration,
+    ) {
         let mut results = Vec::<(Option<Address>, _)>::new();
         for response in responses.iter_mut().filter(|it| it.replies.iter().any(Result::is_ok)) {
             let node = response.route.node().cloned();
             let known = results.iter().find(|(other, _)| node.is_some() && *other == node);
             let result = match known {
                 Some((_, result)) => Result::clone(result),
-                None => self.confirm(key, response, Demand::NONE, deadline),
+                None => self.confirm_unless_silent(key, response, Demand::NONE, deadline, reply_limit),
             };
             if let Err(Unconfirmed { error, .. }) = &result {
                 response.replies.iter_mut().filter(|it| it.is_ok()).for_each(|it| *it = Err(error.clone()));
@@ -167,6 +193,8 @@ struct Write<'a> {
     server: &'a Address,
     route: &'a mut CallRoute,
     deadline: &'a Deadline,
+    /// How late a reply may be.
+    reply_limit: Duration,
 }
 
 impl Write<'_> {
@@ -220,7 +248,7 @@ impl Write<'_> {
 
     /// Asks for the replicas, and returns how many count.
     fn count_now(&mut self) -> Result<u32, String> {
-        match self.ask(&info()) {
+        match self.ask(&info(), Duration::ZERO) {
             Ok(info) => self.count(&info)?,
             Err(error) if is_unavailable(&error) => self.give_up(&error),
             Err(error) => return Err(error.to_string()),
@@ -245,7 +273,7 @@ impl Write<'_> {
         let until = Some(Instant::now() + time);
         let counts = &self.connection.connector.endpoint.replicas;
         counts.with(self.server, |count| count.awaited_until = count.awaited_until.max(until));
-        match self.ask(&wait(replicas, time))? {
+        match self.ask(&wait(replicas, time), time)? {
             Value::Int(count) => Ok(count as u32),
             _ => Err(self.connection.unexpected_reply()),
         }
@@ -274,8 +302,10 @@ impl Write<'_> {
         }
     }
 
-    fn ask(&mut self, command: &Cmd) -> Reply {
-        let replies = self.connection.call_again(self.route, &Request::one(self.key, command), self.deadline);
+    /// Sends a command whose reply is due after this time.
+    fn ask(&mut self, command: &Cmd, due_after: Duration) -> Reply {
+        let deadline = self.deadline.at_most(due_after.saturating_add(self.reply_limit));
+        let replies = self.connection.call_again(self.route, &Request::one(self.key, command), &deadline);
         replies
             .and_then(|mut it| it.pop())
             .unwrap_or_else(|| Err(CallError::not_sent("the connection was closed")))

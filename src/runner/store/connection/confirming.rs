@@ -119,9 +119,10 @@ impl BoundedConnection {
         end: Instant,
         whole: &Deadline,
     ) -> Vec<Response> {
-        let mut responses = connection.call_together(requests, &whole.at_most(end.time_left()));
+        let limit = end.time_left();
+        let mut responses = connection.call_together(requests, &whole.at_most(limit));
         let confirmation = whole.at_most(end.time_left() + CONFIRMATION_LIMIT);
-        connection.confirm_together(requests[0].key(), &mut responses, &confirmation);
+        connection.confirm_together(requests[0].key(), &mut responses, &confirmation, limit);
         responses
     }
 }

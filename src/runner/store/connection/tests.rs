@@ -80,6 +80,18 @@ fn a_frozen_node_keeps_no_request_from_another() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_node_that_hangs_after_its_write_leaves_another_time_for_its_confirmation() {
+    let (_nodes, mut connection) = two_nodes();
+    connection.set_confirming(true);
+    let hang = Request::one(FIRST, cmd("CLIENT").arg("PAUSE").arg(600_000).arg("ALL"));
+
+    let replies = connection.send_each_within(Duration::from_secs(3), &[hang, increment(SECOND)]);
+    let values = Vec::from_iter(replies.into_iter().flatten().map(Result::ok));
+    assert_eq!(values, [None, Some(Value::Int(1))]);
+}
+
+#[test]
 #[ignore = "needs a server"]
 fn a_half_moved_slot_keeps_no_request_from_following_its_redirect() {
     let (nodes, connection) = two_nodes();
