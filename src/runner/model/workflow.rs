@@ -246,6 +246,13 @@ impl Effects {
         self.follow_ups.len()
     }
 
+    /// Whether a follow-up is due now in another queue than this one.
+    pub(crate) fn has_follow_up_outside(&self, queue: &str) -> bool {
+        self.follow_ups
+            .iter()
+            .any(|follow_up| matches!(follow_up, FollowUp::Now(task) if *task.queue != *queue))
+    }
+
     pub(crate) fn mark_follow_ups(&self) -> FollowUpMark {
         FollowUpMark { count: self.follow_ups.len(), bytes: self.follow_up_bytes, work: self.follow_up_work }
     }

@@ -76,7 +76,7 @@ fn a_frozen_node_delays_follow_ups_between_the_others_by_about_one_call_limit() 
         );
     }
     for times in all_times {
-        assert!(times[times.len() / 2] < CALL_LIMIT, "{times:?}");
+        assert!(times[times.len() / 2] < CALL_LIMIT / 2, "{times:?}");
         assert!(times[times.len() - 1] < CALL_LIMIT * 2, "{times:?}");
     }
 }

@@ -10,7 +10,7 @@ use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, UniqueLock};
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{EndRequest, LastRun, endings_per_call};
+use crate::runner::store::{EndRequest, LastRun, Topic, endings_per_call};
 
 /// By how many bytes a task's effects may exceed its entry without counting as growth. This lets a chain go on although
 /// its steps differ a little.
@@ -152,7 +152,7 @@ fn end_runs<'a>(
         queue.store.session(context.connection).endings().end_runs(requests.collect(), needs_memory)?;
 
     // The script has charged their starts to their rate limits.
-    for task in tasks {
+    for task in tasks.clone() {
         task.entry.set_uncharged(false);
     }
     if let Some(after) = ended.timer {
@@ -160,6 +160,11 @@ fn end_runs<'a>(
     }
     if ended.needs_upkeep {
         instance.note_records(queue);
+    }
+    // On a cluster, the script's notification comes through another node, which may hang.
+    let leaves_queue = |task: &EndedTask| task.effects.has_follow_up_outside(&queue.store.name);
+    if queue.store.has_several_servers() && tasks.into_iter().any(leaves_queue) {
+        queue.wakeups.wake(Topic::UpkeepNeeded);
     }
     context.unreleased.extend(ended.unreleased);
     Ok(())
