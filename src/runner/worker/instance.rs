@@ -137,7 +137,7 @@ impl Instance {
     }
 
     /// The names of this instance's consumers, which are the same in each queue. Number 0 claims, one follows for each
-    /// fetcher, and the watchers, if there are any, share one more.
+    /// fetcher with its assistant, and the watchers, if there are any, share one more.
     pub(crate) fn consumers(&self) -> Vec<String> {
         let last = self.settings.fetchers() as usize + usize::from(self.has_watchers());
         (0..=last).map(|number| self.store.keys.consumer(&self.host, number)).collect()

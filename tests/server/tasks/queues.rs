@@ -330,6 +330,23 @@ fn a_broken_queue_holds_up_no_other_that_is_fetched_with_it() {
 }
 
 #[test]
+fn on_a_full_server_a_deleted_queue_holds_up_no_other() {
+    let server = Server::start();
+    let (_runner, queues) = start(three_queues(&server.url()).on_error(|_| ()));
+    let is_blocked = || server.command(&["CLIENT", "LIST"]).text().contains("flags=b");
+    wait_until(is_blocked);
+
+    // The deletion ends the fetcher's read, with an error that does not say which queue it concerns.
+    let add = r#"redis.call('DEL', 'shop:bulk')
+        redis.call('XADD', 'shop:urgent', '*', 'payload', '{"task_name":"note","payload":"urgent"}')"#;
+    let mut admin = server.admin();
+    for command in [&["MULTI"][..], &["EVAL", add, "0"], &["CONFIG", "SET", "maxmemory", "1"], &["EXEC"]] {
+        admin.command(command);
+    }
+    assert_eq!(shares(&queues, 1), [1, 0, 0]);
+}
+
+#[test]
 fn an_urgent_task_goes_before_bulk_tasks_that_were_handed_back() {
     let server = Server::start();
     fill(&server.url(), "bulk", 5);

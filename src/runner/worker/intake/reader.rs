@@ -29,7 +29,7 @@ pub(super) const SHORT_SLEEP: Duration = Duration::from_millis(50);
 /// entry is the last.
 const FIRST_STEP_IF_EMPTY: u32 = 2;
 
-/// The connection of a fetcher or a watcher, and what it knows of its queues. Its methods name a queue by its index among those.
+/// The connection of a fetcher, its assistant or a watcher, and what it knows of its queues. Its methods name a queue by its index among those.
 pub(super) struct Reader<'a> {
     instance: &'a Instance,
     consumer: Arc<str>,
@@ -297,7 +297,9 @@ impl<'a> Reader<'a> {
             let ReadSource { queue, has_failed, .. } = &mut self.sources[index];
             *has_failed = true;
             queue.intake.request_fetch();
-            queue.intake.fetch_sizes().failed(count);
+            if error.outcome() == Outcome::Unknown {
+                queue.intake.fetch_sizes().failed(count);
+            }
         }
         self.instance.stopping.wait(SHORT_SLEEP);
     }
