@@ -23,8 +23,10 @@ use crate::redis::error_code::ErrorCode;
 
 /// The time limit of the first `WAIT`. Its reply is read even if the write was refused, so it must not take long.
 const BRIEF_WAIT: Duration = Duration::from_millis(100);
-/// The longest time from a write's reply to its confirmation. An idle server notices a time limit only every 100 ms.
-pub(crate) const CONFIRMATION_LIMIT: Duration = REPLICA_WAIT.saturating_add(Duration::from_millis(500));
+/// How late the reply to `WAIT` may always be. An idle server notices a time limit only every 100 ms.
+const LATE_WAIT: Duration = Duration::from_millis(500);
+/// The longest time from a write's reply to its confirmation.
+pub(crate) const CONFIRMATION_LIMIT: Duration = REPLICA_WAIT.saturating_add(LATE_WAIT);
 
 /// Replicas that the user demands, whether or not they are in sync.
 #[derive(Clone, Copy, Debug)]
@@ -304,7 +306,7 @@ impl Write<'_> {
 
     /// Sends a command whose reply is due after this time.
     fn ask(&mut self, command: &Cmd, due_after: Duration) -> Reply {
-        let deadline = self.deadline.at_most(due_after.saturating_add(self.reply_limit));
+        let deadline = self.deadline.at_most(due_after.saturating_add(self.reply_limit.max(LATE_WAIT)));
         let replies = self.connection.call_again(self.route, &Request::one(self.key, command), &deadline);
         replies
             .and_then(|mut it| it.pop())

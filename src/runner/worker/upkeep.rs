@@ -71,6 +71,7 @@ struct LastDeclaration {
 
 /// The thread `tr-keeper`: does the instance's chores and reports the election's errors, until `exiting` is set.
 pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) {
+    connection.shorten_calls_in_a_stall();
     let now = Instant::now();
     let chore = Chore::<InstanceChores<'_>>::new;
     // Each chore has the time of its first run, and returns that of its next.

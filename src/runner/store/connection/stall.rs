@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::base::{Instant, locked};
 
-/// For how many call limits a stall lasts. A cluster that is only slow makes no progress meanwhile.
+/// For how many call limits a stall lasts. It must end long before an instance's record does.
 const LENGTH: u32 = 2;
 /// The part of its limit that a call gets meanwhile.
 const PART: u32 = 8;
