@@ -56,12 +56,13 @@ pub(super) fn next_fetch(
     FetchStep::Turns(plan)
 }
 
-/// How many entries each of two fetches in flight asks for, or `None` if the server is near enough for a single small one.
+/// How many entries each of two fetches in flight asks for. A light queue's task waits for the fetch that brings it, and this
+/// many take the server about as long as the network does.
 ///
-/// A light queue's task waits for the fetch that brings it. This many take the server about as long as the network does.
+/// `None` if the server is near enough for a single small fetch, or so far away that the two would exceed a large one.
 pub(super) fn assisted_batch(round_trip: Duration) -> Option<u32> {
-    let count = (round_trip.as_micros() / 5).clamp((2 * MAX_PLAIN_READ).into(), FAR_BATCH.into());
-    (round_trip >= FAR_ROUND_TRIP).then_some(count as u32)
+    let count = u32::try_from(round_trip.as_micros() / 5).ok()?.max(2 * MAX_PLAIN_READ);
+    (round_trip >= FAR_ROUND_TRIP && count <= FAR_BATCH / 2).then_some(count)
 }
 
 /// Whether a fetcher without room may read an urgent queue now. Its returned entries must go before any new ones.

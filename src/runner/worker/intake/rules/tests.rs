@@ -42,9 +42,9 @@ fn an_empty_queue_that_would_go_first_is_checked_every_two_milliseconds() {
 }
 
 #[test]
-fn two_fetches_in_flight_grow_with_the_distance_and_always_count_their_bytes() {
-    let sizes = [400, 500, 1500, 5000, 50_000].map(|micros| assisted_batch(Duration::from_micros(micros)));
-    assert_eq!(sizes, [None, Some(200), Some(300), Some(1000), Some(2500)]);
+fn two_fetches_in_flight_grow_with_the_distance_until_they_make_a_large_one() {
+    let sizes = [400, 500, 1500, 5000, 6500].map(|micros| assisted_batch(Duration::from_micros(micros)));
+    assert_eq!(sizes, [None, Some(200), Some(300), Some(1000), None]);
 }
 
 #[test]
