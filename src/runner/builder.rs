@@ -437,8 +437,9 @@ impl Builder {
 impl Builder {
     /// Serves another queue, with the same workers. The instances of a group may serve different queues, each up to 100.
     ///
-    /// Each queue that an instance serves takes four threads, and each further queue of the group one more on the
-    /// leader. On a cluster, or on an instance that caps any queue, each also takes a fifth thread and a connection.
+    /// Each queue that an instance serves takes three threads, and each further queue of the group one more on the
+    /// leader. On a cluster, or on an instance that caps any queue, each also takes a fourth thread and a connection.
+    /// A queue takes one more thread once it stores something beside its tasks, such as results or follow-ups for other queues.
     ///
     /// # Examples
     ///

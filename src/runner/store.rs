@@ -106,7 +106,7 @@ pub(crate) use stats::loads::{LoadPart, QueueReading};
 pub(crate) use stats::timings::{RefusedTimes, ReportedTimes, StoredTimings, TimingCollection};
 pub(crate) use workflow::batches::BatchChange;
 pub(crate) use workflow::outbox::Forwarder;
-pub(crate) use workflow::records::RecordName;
+pub(crate) use workflow::records::{RecordName, need_upkeep};
 pub(crate) use workflow::runs::RunUpdate;
 
 #[cfg(test)]

@@ -122,7 +122,7 @@ pub struct TaskRunner {
 pub(super) struct RunnerThreads {
     pub(super) fetchers: Threads,
     /// Those of settling and upkeep, which must run for as long as any task does.
-    pub(super) support: Threads,
+    pub(super) support: Arc<Threads>,
     pub(super) callbacks: Threads,
 }
 

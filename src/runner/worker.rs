@@ -7,7 +7,7 @@
 //! 4. [`settling`]: `tr-settle` writes those endings to the server in batches, which acknowledges the entries.
 //!
 //! Beside them, [`upkeep`] does the periodic chores. All five share an [`instance`]. Each queue has its own `tr-reclaim`,
-//! `tr-heartbeat`, `tr-records` and `tr-settle`.
+//! `tr-heartbeat` and `tr-settle`, and a `tr-records` once it has records.
 //!
 //! Each part keeps its state private, and the others call methods on it that name an event, such as
 //! `queue.intake.acknowledgement_failed()`. The exception is holding, whose pool and list of entries all parts use directly.

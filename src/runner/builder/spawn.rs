@@ -75,7 +75,7 @@ fn spawn_callbacks(
 /// Spawns the threads that must run for as long as any task does.
 fn spawn_support(
     instance: &Arc<Instance>,
-    threads: &Threads,
+    threads: &Arc<Threads>,
     settlers: Vec<SettlerBody>,
 ) -> Result<(), Error> {
     for (index, settler) in settlers.into_iter().enumerate() {
@@ -83,15 +83,22 @@ fn spawn_support(
         spawn_connected(instance, threads, "tr-heartbeat", true, move |instance, connection| {
             upkeep::queue_chores::run(instance, &instance.queues[index], connection);
         })?;
-        spawn_connected(instance, threads, "tr-records", true, move |instance, connection| {
-            upkeep::records::run(instance, &instance.queues[index], connection);
-        })?;
     }
-    spawn_connected(instance, threads, "tr-keeper", true, upkeep::run)?;
+    let later_threads = Arc::clone(threads);
+    spawn_connected(instance, threads, "tr-keeper", true, move |instance, connection| {
+        upkeep::run(instance, connection, &|index| spawn_records(instance, &later_threads, index));
+    })?;
 
     let mut subscriber = Subscriber::to_topics(&instance.store, &instance.stores())?;
     spawn(instance, threads, "tr-listen", false, move |instance| {
         upkeep::listen(instance, &mut subscriber);
+    })
+}
+
+/// Spawns the thread for the records of the queue with this index.
+fn spawn_records(instance: &Arc<Instance>, threads: &Threads, index: usize) -> Result<(), Error> {
+    spawn_connected(instance, threads, "tr-records", true, move |instance, connection| {
+        upkeep::records::run(instance, &instance.queues[index], connection);
     })
 }
 

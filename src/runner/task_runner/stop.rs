@@ -139,7 +139,7 @@ impl TaskRunner {
         let RunnerThreads { fetchers, support, callbacks } = &self.threads;
         let Instance { pool, elector, .. } = &*self.instance;
         let is_own_thread = elector.is_called_within()
-            || [fetchers, support, callbacks].iter().any(|threads| threads.has_current())
+            || [fetchers, &**support, callbacks].iter().any(|threads| threads.has_current())
             || pool.has_current();
         if is_own_thread {
             // The other call may be waiting for this thread.

@@ -182,7 +182,16 @@ impl Instance {
     pub(crate) fn note_records(&self, queue: &QueueState) {
         let is_first = queue.upkeep.record_written();
         if is_first {
-            queue.wakeups.wake(Topic::UpkeepNeeded);
+            self.request_upkeep(queue);
+        }
+    }
+
+    /// Wakes the thread for a queue's records, or the chore that starts it.
+    pub(crate) fn request_upkeep(&self, queue: &QueueState) {
+        // The thread may be starting just now, so it is woken in any case.
+        queue.wakeups.wake(Topic::UpkeepNeeded);
+        if !queue.upkeep.has_record_thread() {
+            self.wakeups.wake(Topic::UpkeepNeeded);
         }
     }
 

@@ -31,6 +31,7 @@ use self::history::{RECORD_RUNS_EVERY, record_runs};
 use self::leader_check::LeaderCheck;
 use self::overdue::end_overdue_tasks;
 use self::poll::PollState;
+use self::records::{StartThread, start_needed_threads};
 use super::instance::Instance;
 use crate::base::{Instant, log};
 use crate::election::{self, Event};
@@ -55,6 +56,7 @@ const LISTEN_LIMIT: Duration = Duration::from_secs(60 * 60);
 struct InstanceChores<'a> {
     instance: &'a Arc<Instance>,
     connection: &'a mut BoundedConnection,
+    start_records: StartThread<'a>,
     poll: PollState,
     capacity: KnownCapacity,
     declared: Option<LastDeclaration>,
@@ -70,7 +72,11 @@ struct LastDeclaration {
 }
 
 /// The thread `tr-keeper`: does the instance's chores and reports the election's errors, until `exiting` is set.
-pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) {
+pub(crate) fn run(
+    instance: &Arc<Instance>,
+    connection: &mut BoundedConnection,
+    start_records: StartThread<'_>,
+) {
     connection.shorten_calls_in_a_stall();
     let now = Instant::now();
     let chore = Chore::<InstanceChores<'_>>::new;
@@ -97,6 +103,8 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
         }),
         chore(now, |state| Ok(Instant::now() + warn_of_go_leader(state.instance))),
         chore(now, |state| Ok(state.leader_check.run(state.instance, state.connection)?)),
+        chore(now, |state| Ok(start_needed_threads(state.instance, state.connection, state.start_records)?))
+            .woken_by(Topic::UpkeepNeeded),
         chore(now, |state| Ok(end_overdue_tasks(state.instance)?)),
     ];
 
@@ -105,6 +113,7 @@ pub(crate) fn run(instance: &Arc<Instance>, connection: &mut BoundedConnection) 
     let mut state = InstanceChores {
         instance,
         connection,
+        start_records,
         poll: PollState::default(),
         capacity: KnownCapacity::default(),
         declared: None,
@@ -145,7 +154,7 @@ pub(crate) fn listen(instance: &Instance, subscriber: &mut Subscriber) {
                 // These can be frequent, so they wake only their own queue.
                 Some(&(Topic::UpkeepNeeded, store)) => {
                     if let Some(queue) = instance.queues.iter().find(|queue| queue.store.name == store.name) {
-                        queue.wakeups.wake(Topic::UpkeepNeeded);
+                        instance.request_upkeep(queue);
                     }
                 }
                 Some(&(topic, _)) => instance.wake(topic),

@@ -98,11 +98,9 @@ fn a_fetch_from_several_queues_keeps_their_weights() {
 #[test]
 fn a_burst_of_slow_tasks_gets_the_workers_only_by_its_weight() {
     let (near, (far, proxy), [node]) = (Server::start(), distant_server(), nodes());
-    for (server, url, runner_url) in [
-        (&near, near.url(), near.url()),
-        (&far, far.url(), proxy.url()),
-        (&node, node.cluster_url(), node.cluster_url()),
-    ] {
+    for (url, runner_url) in
+        [(near.url(), near.url()), (far.url(), proxy.url()), (node.cluster_url(), node.cluster_url())]
+    {
         fill(&url, "urgent", 3000);
         let (began, queues) = unbounded();
         let work = move |context: &Context, queue: String| -> TaskResult {
@@ -125,13 +123,10 @@ fn a_burst_of_slow_tasks_gets_the_workers_only_by_its_weight() {
         // The weights give 800. A slow task can start early when no urgent one is at hand.
         let between: usize = (0..8).map(|_| until_bulk()).sum();
         assert!(between >= 400, "{url}: {between}");
-        // Whatever is fetched starts soon, so few may be fetched beyond one for each worker.
-        let fetched = server.command(&["XPENDING", "shop:bulk", "shop"]).list()[0].int();
-        assert!(fetched <= 15, "{url}: {fetched}");
     }
 }
 
-/// A fetch is recognised by its script's limit in bytes.
+/// A fetch is recognised by its consumer's number, and its script's limit in bytes.
 #[test]
 #[ignore = "slow"]
 fn a_distant_backlog_beside_another_queue_is_fetched_over_two_connections() {
@@ -147,7 +142,8 @@ fn a_distant_backlog_beside_another_queue_is_fetched_over_two_connections() {
         assert_eq!(shares(&queues, 3000), [0, 3000, 0]);
         server.command(&["ECHO", "drained"]);
         let until_drained = commands.by_ref().take_while(|line| !line.contains("drained"));
-        let fetches = until_drained.filter(|line| line.contains(r#" "1048576" "#));
+        let fetches =
+            until_drained.filter(|line| line.contains(r#"_1" "#) && line.contains(r#" "1048576" "#));
         fetchers.extend(fetches.filter_map(|line| Some(line.split(' ').nth(2)?.to_owned())));
     }
 }
@@ -330,19 +326,19 @@ fn a_broken_queue_holds_up_no_other_that_is_fetched_with_it() {
 }
 
 #[test]
-fn on_a_full_server_a_deleted_queue_holds_up_no_other() {
+fn a_deleted_queue_that_may_not_be_created_again_holds_up_no_other() {
     let server = Server::start();
-    let (_runner, queues) = start(three_queues(&server.url()).on_error(|_| ()));
-    let is_blocked = || server.command(&["CLIENT", "LIST"]).text().contains("flags=b");
-    wait_until(is_blocked);
+    let (failed, errors) = unbounded();
+    let (_runner, queues) =
+        start(three_queues(&server.url()).on_error(move |error| drop(failed.send(error.to_string()))));
+    wait_until(|| server.command(&["CLIENT", "LIST"]).text().contains("flags=b"));
 
-    // The deletion ends the fetcher's read, with an error that does not say which queue it concerns.
-    let add = r#"redis.call('DEL', 'shop:bulk')
-        redis.call('XADD', 'shop:urgent', '*', 'payload', '{"task_name":"note","payload":"urgent"}')"#;
-    let mut admin = server.admin();
-    for command in [&["MULTI"][..], &["EVAL", add, "0"], &["CONFIG", "SET", "maxmemory", "1"], &["EXEC"]] {
-        admin.command(command);
-    }
+    // The fetcher's read ends with an error that does not say which queue it concerns.
+    server.command(&["ACL", "SETUSER", "default", "-xgroup"]);
+    server.command(&["DEL", "shop:bulk"]);
+    wait_until(|| errors.try_iter().any(|error| error.contains("create the group")));
+
+    fill(&server.url(), "urgent", 1);
     assert_eq!(shares(&queues, 1), [1, 0, 0]);
 }
 

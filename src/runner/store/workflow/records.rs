@@ -6,11 +6,11 @@ use std::fmt;
 
 use redis::{Cmd, Value, cmd};
 
-use crate::redis::CallError;
+use crate::redis::{CallError, Reply, Request};
 use crate::runner::error::Error;
 use crate::runner::model::Completion;
 use crate::runner::store::reply::{bytes, lossy, malformed, texts};
-use crate::runner::store::{QueueKeys, Script, Session, script};
+use crate::runner::store::{BoundedConnection, QueueKeys, QueueStore, Script, Session, script};
 
 pub(in crate::runner::store) const READ: Script = script!("workflow/read_record");
 pub(in crate::runner::store) const PRUNE: Script = script!("workflow/prune");
@@ -51,27 +51,40 @@ impl QueueKeys {
     }
 }
 
+/// Whether each queue has anything to prune, forward or release: records, finished tasks, messages in its outbox, or locks of
+/// ended tasks.
+pub(crate) fn need_upkeep(
+    connection: &mut BoundedConnection,
+    queues: &[&QueueStore],
+) -> Vec<Result<bool, Error>> {
+    let check = |QueueStore { keys, .. }: &&QueueStore| {
+        let [_, finished_expiries] = keys.finished();
+        let checked = [keys.expiries(), keys.outbox(), keys.ended_locks(), finished_expiries];
+
+        // A cluster refuses a command with several missing keys while their slot migrates.
+        let keys_per_command = if keys.is_cluster { 1 } else { checked.len() };
+        let mut request = Request::about(&keys.stream);
+        for keys in checked.chunks(keys_per_command) {
+            request.add(cmd("EXISTS").arg(keys));
+        }
+        request
+    };
+    let has_any = |(queue, replies): (&&QueueStore, Vec<Reply>)| {
+        let counts: Vec<Value> = Result::from_iter(replies)
+            .map_err(|error| Error::call(format!("read {:?}", queue.keys.expiries()), error))?;
+        Ok(counts.iter().any(|count| *count != Value::Int(0)))
+    };
+
+    let replies = connection.send_each(&Vec::from_iter(queues.iter().map(check)));
+    queues.iter().zip(replies).map(has_any).collect()
+}
+
 /// A queue's results and other records that expire.
 pub(crate) struct RecordStore<'a> {
     pub(in crate::runner::store) session: Session<'a>,
 }
 
 impl RecordStore<'_> {
-    /// Whether the queue has anything to prune, forward or release: records, finished tasks, messages in its outbox, or locks of
-    /// ended tasks.
-    pub(crate) fn need_upkeep(&mut self) -> Result<bool, Error> {
-        let keys = self.session.keys;
-        let [_, finished_expiries] = keys.finished();
-        let checked = [keys.expiries(), keys.outbox(), keys.ended_locks(), finished_expiries];
-
-        // A cluster refuses a command with several missing keys while their slot migrates.
-        let keys_per_command = if keys.is_cluster { 1 } else { checked.len() };
-        let checks = checked.chunks(keys_per_command).map(|keys| cmd("EXISTS").arg(keys).clone());
-        let counts: Vec<Value> = Result::from_iter(self.session.connection.send_all(&keys.stream, checks))
-            .map_err(|error| Error::call(format!("read {:?}", keys.expiries()), error))?;
-        Ok(counts.iter().any(|count| *count != Value::Int(0)))
-    }
-
     /// Deletes some expired records.
     pub(crate) fn prune(&mut self) -> Result<PrunedRecords, Error> {
         let Session { store, keys, .. } = self.session;

@@ -303,7 +303,7 @@ impl QueueIntake {
         // Read first: another thread can see the new group before this one has the reply.
         let had_group = self.has_group.load(Ordering::Acquire);
         let is_created = self.store.session(connection).consumer_group().create();
-        // Even after a failure: a full server refuses this although the group may exist, and only a read tells.
+        // Even after a failure: the group may exist all the same, and only a read tells.
         self.gate.set(ClosedBy::MissingGroup, false);
         if !is_created? {
             return Ok(());

@@ -10,7 +10,7 @@ use crate::redis::CallError;
 use crate::runner::error::Error;
 use crate::runner::model::{NextInstance, UniqueLock};
 use crate::runner::shared::fetched::FetchedEntry;
-use crate::runner::store::{EndRequest, LastRun, Topic, endings_per_call};
+use crate::runner::store::{EndRequest, LastRun, endings_per_call};
 
 /// By how many bytes a task's effects may exceed its entry without counting as growth. This lets a chain go on although
 /// its steps differ a little.
@@ -164,7 +164,7 @@ fn end_runs<'a>(
     // On a cluster, the script's notification comes through another node, which may hang.
     let leaves_queue = |task: &EndedTask| task.effects.has_follow_up_outside(&queue.store.name);
     if queue.store.has_several_servers() && tasks.into_iter().any(leaves_queue) {
-        queue.wakeups.wake(Topic::UpkeepNeeded);
+        instance.request_upkeep(queue);
     }
     context.unreleased.extend(ended.unreleased);
     Ok(())

@@ -1,6 +1,7 @@
 //! The thread that forwards a queue's outbox, releases the locks that scripts have left, and deletes its expired records.
 //!
-//! On a cluster it has to wait for other nodes than its queue's, so it does nothing else.
+//! On a cluster it has to wait for other nodes than its queue's, so it does nothing else. `tr-keeper` starts it once the queue
+//! needs it.
 //!
 //! - *Records* are the results, batches of tasks and checkpoints that a queue stores.
 //! - The *outbox* holds the messages that a script could not deliver itself, as to another queue. An example is a
@@ -15,7 +16,7 @@ use crossbeam_channel::never;
 use crate::base::Instant;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
-use crate::runner::store::{BoundedConnection, Topic};
+use crate::runner::store::{BoundedConnection, Topic, need_upkeep};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
 
@@ -29,6 +30,34 @@ const ROUND_TRIPS_PER_STEP: u32 = 8;
 /// The bounds of that time.
 const SHORTEST_STEP: Duration = Duration::from_millis(50);
 const LONGEST_STEP: Duration = Duration::from_millis(400);
+
+/// Starts `tr-records` for the queue with this index.
+pub(crate) type StartThread<'a> = &'a dyn Fn(usize) -> Result<(), Error>;
+
+/// The chore that starts the threads of the queues that need one now. If the system refuses a thread, it does that queue's work
+/// itself. Returns when to run it again, or the first error.
+pub(super) fn start_needed_threads(
+    instance: &Instance,
+    connection: &mut BoundedConnection,
+    start_thread: StartThread<'_>,
+) -> Result<Instant, Error> {
+    let queues = Vec::from_iter(instance.queues.iter().filter(|queue| !queue.upkeep.has_record_thread()));
+    let needs = need_upkeep(connection, &Vec::from_iter(queues.iter().map(|queue| &*queue.store)));
+
+    let serve = |(queue, needs_upkeep): (&QueueState, Result<bool, Error>)| {
+        if !needs_upkeep? {
+            queue.upkeep.records_checked(false);
+        } else if start_thread(queue.index).is_ok() {
+            queue.upkeep.record_thread_started();
+        } else {
+            return maintain_queue(instance, queue, connection);
+        }
+        Ok(IDLE_CHECK_EVERY)
+    };
+    let pauses = Vec::from_iter(queues.into_iter().zip(needs).map(serve));
+    let until_next = Result::<Vec<_>, _>::from_iter(pauses)?.into_iter().min();
+    Ok(Instant::now() + until_next.unwrap_or(IDLE_CHECK_EVERY))
+}
 
 /// The thread `tr-records`: maintains a queue's records, locks and outbox, until `exiting` is set.
 pub(crate) fn run(instance: &Instance, queue: &QueueState, connection: &mut BoundedConnection) {
@@ -58,15 +87,15 @@ fn maintain_queue(
     queue: &QueueState,
     connection: &mut BoundedConnection,
 ) -> Result<Duration, Error> {
-    let mut session = queue.store.session(connection);
     let began = Instant::now();
-    let needs_upkeep = session.records().need_upkeep()?;
+    let needs_upkeep = need_upkeep(connection, &[&queue.store]).swap_remove(0)?;
     let time_per_step = (began.elapsed() * ROUND_TRIPS_PER_STEP).clamp(SHORTEST_STEP, LONGEST_STEP);
     queue.upkeep.records_checked(needs_upkeep);
     if !needs_upkeep {
         return Ok(IDLE_CHECK_EVERY);
     }
 
+    let mut session = queue.store.session(connection);
     let pruned = session.records().prune()?;
     for id in pruned.expired_batches {
         let what = format!(

@@ -24,6 +24,7 @@ pub(crate) struct QueueUpkeep {
     admission_sender: Sender<Instant>,
     admission_times: Receiver<Instant>,
     may_have_records: AtomicBool,
+    has_record_thread: AtomicBool,
     /// Whether the last report to the queue's history had runs in progress.
     has_reported_runs: AtomicBool,
     forwarder: Mutex<Forwarder>,
@@ -36,6 +37,7 @@ impl QueueUpkeep {
             admission_sender,
             admission_times,
             may_have_records: AtomicBool::new(true),
+            has_record_thread: AtomicBool::new(false),
             has_reported_runs: AtomicBool::new(false),
             forwarder: Mutex::default(),
         }
@@ -50,6 +52,11 @@ impl QueueUpkeep {
     /// Whether the queue may have records. That is assumed until the server is first asked.
     pub(crate) fn may_have_records(&self) -> bool {
         self.may_have_records.load(Ordering::Relaxed)
+    }
+
+    /// Whether the queue's `tr-records` runs.
+    pub(crate) fn has_record_thread(&self) -> bool {
+        self.has_record_thread.load(Ordering::Relaxed)
     }
 
     /// Notes that this instance has written a record. Returns true if the queue was believed to have none: the chore for
@@ -86,6 +93,10 @@ impl QueueUpkeep {
     /// Receives the times from [`admission_due_in`](Self::admission_due_in).
     pub(super) fn admission_times(&self) -> &Receiver<Instant> {
         &self.admission_times
+    }
+
+    pub(super) fn record_thread_started(&self) {
+        self.has_record_thread.store(true, Ordering::Relaxed);
     }
 
     /// Notes the server's answer to whether the queue has records.
