@@ -57,6 +57,7 @@ struct InstanceChores<'a> {
     instance: &'a Arc<Instance>,
     connection: &'a mut BoundedConnection,
     start_records: StartThread<'a>,
+    has_warned_of_threads: bool,
     poll: PollState,
     capacity: KnownCapacity,
     declared: Option<LastDeclaration>,
@@ -103,8 +104,11 @@ pub(crate) fn run(
         }),
         chore(now, |state| Ok(Instant::now() + warn_of_go_leader(state.instance))),
         chore(now, |state| Ok(state.leader_check.run(state.instance, state.connection)?)),
-        chore(now, |state| Ok(start_needed_threads(state.instance, state.connection, state.start_records)?))
-            .woken_by(Topic::UpkeepNeeded),
+        chore(now, |state| {
+            let InstanceChores { instance, connection, start_records, has_warned_of_threads, .. } = state;
+            Ok(start_needed_threads(instance, connection, *start_records, has_warned_of_threads)?)
+        })
+        .woken_by(Topic::UpkeepNeeded),
         chore(now, |state| Ok(end_overdue_tasks(state.instance)?)),
     ];
 
@@ -114,6 +118,7 @@ pub(crate) fn run(
         instance,
         connection,
         start_records,
+        has_warned_of_threads: false,
         poll: PollState::default(),
         capacity: KnownCapacity::default(),
         declared: None,

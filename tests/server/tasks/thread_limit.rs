@@ -8,7 +8,7 @@ use harness::fleet::{child_arguments, child_command, this_test, wait_for_stop};
 use harness::own_process::{in_own_process_with_large_stacks, leave_room_for_threads};
 use harness::{CAP, Process, Server, wait_until};
 use rustix::process::{Resource, getrlimit, setrlimit};
-use taskrunner::runner::{Builder, Context, ErrorKind, TaskRunner};
+use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskRunner};
 
 use super::capacity::have_workers;
 use super::runner_at;
@@ -40,6 +40,23 @@ fn start_limited(builder: Builder) -> (TaskRunner, Receiver<String>) {
 
 fn dispatch(runner: &TaskRunner, count: usize) {
     assert!(runner.client().dispatch_many("hang", vec![(); count]).iter().all(Result::is_ok));
+}
+
+#[test]
+fn a_follow_up_reaches_another_queue_although_no_thread_can_start() {
+    in_own_process_with_large_stacks(|| {
+        let server = Server::start();
+        let (ran, runs) = unbounded();
+        let first = |context: &Context, (): ()| context.then(Task::<()>::new("second").queue("other"), &());
+        let builder = runner_at(&server.url()).add_queue("other").task("first", first);
+        let runner =
+            builder.task("second", move |_: &Context, (): ()| ran.send(())).start().expect("it starts");
+        runner.elector().wait_for_leadership(CAP).expect("it leads");
+
+        leave_room_for_threads(0);
+        runner.client().dispatch("first", &()).expect("it is dispatched");
+        runs.recv_timeout(CAP).expect("the follow-up runs");
+    });
 }
 
 fn worker_per_task(builder: Builder) -> Builder {

@@ -9,11 +9,12 @@
 //! - A *lock* keeps a unique task from being dispatched twice. A script that ends the task and cannot release the lock
 //!   lists it for this chore.
 
+use std::mem;
 use std::time::Duration;
 
 use crossbeam_channel::never;
 
-use crate::base::Instant;
+use crate::base::{Instant, log};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::shared::chores::{Chore, ChoreLoop, WakeReason};
 use crate::runner::store::{BoundedConnection, Topic, need_upkeep};
@@ -35,24 +36,32 @@ const LONGEST_STEP: Duration = Duration::from_millis(400);
 pub(crate) type StartThread<'a> = &'a dyn Fn(usize) -> Result<(), Error>;
 
 /// The chore that starts the threads of the queues that need one now. If the system refuses a thread, it does that queue's work
-/// itself. Returns when to run it again, or the first error.
+/// itself, and warns once. Returns when to run it again, or the first error.
 pub(super) fn start_needed_threads(
     instance: &Instance,
     connection: &mut BoundedConnection,
     start_thread: StartThread<'_>,
+    has_warned: &mut bool,
 ) -> Result<Instant, Error> {
     let queues = Vec::from_iter(instance.queues.iter().filter(|queue| !queue.upkeep.has_record_thread()));
     let needs = need_upkeep(connection, &Vec::from_iter(queues.iter().map(|queue| &*queue.store)));
 
     let serve = |(queue, needs_upkeep): (&QueueState, Result<bool, Error>)| {
-        if !needs_upkeep? {
-            queue.upkeep.records_checked(false);
-        } else if start_thread(queue.index).is_ok() {
-            queue.upkeep.record_thread_started();
-        } else {
-            return maintain_queue(instance, queue, connection);
+        let needs_upkeep = needs_upkeep?;
+        queue.upkeep.records_checked(needs_upkeep);
+        if !needs_upkeep {
+            return Ok(IDLE_CHECK_EVERY);
         }
-        Ok(IDLE_CHECK_EVERY)
+
+        let Err(error) = start_thread(queue.index) else {
+            queue.upkeep.record_thread_started();
+            return Ok(IDLE_CHECK_EVERY);
+        };
+        if !instance.exiting.is_set() && !mem::replace(has_warned, true) {
+            let group = &instance.store.keys.group;
+            log::warn!("group {group:?}: follow-ups for other queues may be late, because {error}");
+        }
+        maintain_queue(instance, queue, connection)
     };
     let pauses = Vec::from_iter(queues.into_iter().zip(needs).map(serve));
     let until_next = Result::<Vec<_>, _>::from_iter(pauses)?.into_iter().min();

@@ -54,7 +54,8 @@ impl ThreadLimit {
         }
         // A leader already runs its threads for the queues.
         let for_leading = if instance.elector.is_leader() { 0 } else { queues };
-        let spare = (SPARE_THREADS + for_leading).min(MAX_SPARE_THREADS);
+        let for_records = instance.queues.iter().filter(|queue| !queue.upkeep.has_record_thread()).count();
+        let spare = (SPARE_THREADS + for_leading + for_records).min(MAX_SPARE_THREADS);
         let Err(Shortage { error, missing_spares }) = grow(instance, wanted, spare) else { return Ok(()) };
         if error.kind() != ErrorKind::System {
             return Err(error);
