@@ -73,10 +73,16 @@ impl Planner {
         let mut effects = Effects::default();
         self.remember(record, &mut effects);
 
-        let next = match self.follow_rename(record, aliases, &mut effects) {
+        let mut next = match self.follow_rename(record, aliases, &mut effects) {
             Some(next) => next,
             None => self.follow_schedule(record, history, &mut effects),
         };
+        // Redis has lost the lease. The job's declaration and pause can be restored only once it has been put back.
+        if record.lease.leader.is_none()
+            && let NextStep::Sleep(time) = &mut next
+        {
+            *time = POLL_INTERVAL.min(*time);
+        }
         Decision { effects, next }
     }
 

@@ -10,7 +10,9 @@ use proptest::test_runner::{Config, RngSeed, TestRunner};
 use self::world::{Bug, Event, File, MACHINES, World};
 use crate::jobs::crontab::catalog::Catalog;
 use crate::jobs::crontab::evidence::{Evidence, FailuresElsewhere, failing_since};
+use crate::jobs::planner::{NextStep, POLL_INTERVAL};
 use crate::records::crontab::Listed;
+use crate::records::store::RawRecord;
 use crate::schedule::{Missed, Schedule};
 
 const FILE: File = File { name: Some("a"), is_frequent: false };
@@ -142,6 +144,17 @@ fn no_finished_run_is_repeated_when_redis_returns_with_an_older_record() {
         world.apply([Event::Minutes(60), Event::Visit(next_leader)]);
         assert_eq!(world.record("a").last_run.as_ref().expect("the schedule goes on").due, lost.next_due);
     }
+}
+
+#[test]
+fn a_leader_that_finds_its_lease_lost_reads_the_record_again_soon() {
+    let mut world = running();
+    world.apply([Event::End { succeeds: true }, Event::Pause(true), Event::Visit(0)]);
+    let lost =
+        RawRecord { time: Some(2_000_000_000_000_000), ..RawRecord::default() }.history("a", "a").status;
+
+    let next = world.planner(0).clone().lead(&lost, &[], &[]).next;
+    assert!(matches!(next, NextStep::Sleep(POLL_INTERVAL)));
 }
 
 #[test]
