@@ -44,12 +44,10 @@ pub(super) fn start_needed_threads(
     has_warned: &mut bool,
 ) -> Result<Instant, Error> {
     let queues = Vec::from_iter(instance.queues.iter().filter(|queue| !queue.upkeep.has_record_thread()));
-    let needs = need_upkeep(connection, &Vec::from_iter(queues.iter().map(|queue| &*queue.store)));
+    let needs = check_records(connection, &queues);
 
     let serve = |(queue, needs_upkeep): (&QueueState, Result<bool, Error>)| {
-        let needs_upkeep = needs_upkeep?;
-        queue.upkeep.records_checked(needs_upkeep);
-        if !needs_upkeep {
+        if !needs_upkeep? {
             return Ok(IDLE_CHECK_EVERY);
         }
 
@@ -87,6 +85,14 @@ pub(crate) fn run(instance: &Instance, queue: &QueueState, connection: &mut Boun
 
 type RecordChore<'a> = (&'a Instance, &'a QueueState, &'a mut BoundedConnection);
 
+/// Whether each of these queues may have records.
+fn check_records(connection: &mut BoundedConnection, queues: &[&QueueState]) -> Vec<Result<bool, Error>> {
+    let marks = Vec::from_iter(queues.iter().map(|queue| queue.upkeep.records_mark()));
+    let answers = need_upkeep(connection, &Vec::from_iter(queues.iter().map(|queue| &*queue.store)));
+    let noted = queues.iter().zip(marks).zip(answers);
+    noted.map(|((queue, mark), answer)| Ok(queue.upkeep.records_checked(mark, answer?))).collect()
+}
+
 /// Deletes a queue's expired records and finished tasks, releases the locks of its ended tasks, and forwards its outbox.
 /// Reports each batch that has expired before it finished.
 ///
@@ -97,9 +103,8 @@ fn maintain_queue(
     connection: &mut BoundedConnection,
 ) -> Result<Duration, Error> {
     let began = Instant::now();
-    let needs_upkeep = need_upkeep(connection, &[&queue.store]).swap_remove(0)?;
+    let needs_upkeep = check_records(connection, &[queue]).swap_remove(0)?;
     let time_per_step = (began.elapsed() * ROUND_TRIPS_PER_STEP).clamp(SHORTEST_STEP, LONGEST_STEP);
-    queue.upkeep.records_checked(needs_upkeep);
     if !needs_upkeep {
         return Ok(IDLE_CHECK_EVERY);
     }

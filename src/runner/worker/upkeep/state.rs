@@ -6,7 +6,7 @@
 //! - *Records* are the results, batches of tasks and checkpoints that a queue stores. Here the word also covers the rest of
 //!   what `records.rs` maintains: finished tasks, the outbox, and the unreleased locks of unique tasks that have ended.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ pub(super) const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 pub(crate) struct QueueUpkeep {
     admission_sender: Sender<Instant>,
     admission_times: Receiver<Instant>,
-    may_have_records: AtomicBool,
+    /// Zero if the queue is known to have no records. Each record that this instance writes raises it.
+    records_mark: AtomicU64,
     has_record_thread: AtomicBool,
     /// Whether the last report to the queue's history had runs in progress.
     has_reported_runs: AtomicBool,
@@ -36,7 +37,7 @@ impl QueueUpkeep {
         Self {
             admission_sender,
             admission_times,
-            may_have_records: AtomicBool::new(true),
+            records_mark: AtomicU64::new(1),
             has_record_thread: AtomicBool::new(false),
             has_reported_runs: AtomicBool::new(false),
             forwarder: Mutex::default(),
@@ -51,7 +52,7 @@ impl QueueUpkeep {
 
     /// Whether the queue may have records. That is assumed until the server is first asked.
     pub(crate) fn may_have_records(&self) -> bool {
-        self.may_have_records.load(Ordering::Relaxed)
+        self.records_mark() > 0
     }
 
     /// Whether the queue's `tr-records` runs.
@@ -62,7 +63,7 @@ impl QueueUpkeep {
     /// Notes that this instance has written a record. Returns true if the queue was believed to have none: the chore for
     /// records then runs rarely, and the caller must wake it.
     pub(crate) fn record_written(&self) -> bool {
-        !self.may_have_records.swap(true, Ordering::Relaxed)
+        self.records_mark.fetch_add(1, Ordering::Relaxed) == 0
     }
 
     /// Forwards the queue's outbox and releases the locks of ended unique tasks, once a stop has settled the last tasks.
@@ -99,9 +100,18 @@ impl QueueUpkeep {
         self.has_record_thread.store(true, Ordering::Relaxed);
     }
 
-    /// Notes the server's answer to whether the queue has records.
-    pub(super) fn records_checked(&self, has_records: bool) {
-        self.may_have_records.store(has_records, Ordering::Relaxed);
+    pub(super) fn records_mark(&self) -> u64 {
+        self.records_mark.load(Ordering::Relaxed)
+    }
+
+    /// Notes the server's answer to whether the queue has records, and returns whether it may have some now. `mark` is from before
+    /// the question, since the answer misses a record that was written meanwhile.
+    pub(super) fn records_checked(&self, mark: u64, has_records: bool) -> bool {
+        let is_unchanged = self
+            .records_mark
+            .compare_exchange(mark, has_records.into(), Ordering::Relaxed, Ordering::Relaxed)
+            .is_ok();
+        has_records || !is_unchanged
     }
 
     /// Notes whether the next report to the queue's history lists running tasks. Returns whether the last report did, in
@@ -113,5 +123,21 @@ impl QueueUpkeep {
     /// Locks the forwarding of the queue's outbox, so that a stop waits for the regular chore instead of racing it.
     pub(super) fn forwarder(&self) -> MutexGuard<'_, Forwarder> {
         locked(&self.forwarder)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_from_before_a_record_was_written_does_not_hide_it() {
+        let upkeep = QueueUpkeep::new();
+        let mark = upkeep.records_mark();
+        upkeep.record_written();
+        assert!(upkeep.records_checked(mark, false) && upkeep.may_have_records());
+
+        assert!(!upkeep.records_checked(upkeep.records_mark(), false) && !upkeep.may_have_records());
+        assert!(upkeep.record_written());
     }
 }
