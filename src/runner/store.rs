@@ -102,7 +102,7 @@ pub(crate) use settle::cancelled::CancelledPass;
 pub(crate) use settle::end_runs::{EndRequest, LastRun, endings_per_call};
 pub(crate) use stats::capacity::CapacityDecision;
 pub(crate) use stats::history::{EndedRuns, HistoryUpdate, update_histories};
-pub(crate) use stats::loads::{LoadPart, QueueReading};
+pub(crate) use stats::loads::{LoadPart, QUEUES_PER_TRIP, QueueReading};
 pub(crate) use stats::timings::{RefusedTimes, ReportedTimes, StoredTimings, TimingCollection};
 pub(crate) use workflow::batches::BatchChange;
 pub(crate) use workflow::outbox::Forwarder;

@@ -138,6 +138,13 @@ impl Request {
         Self { is_discarded_if_abandoned: true, ..self }
     }
 
+    /// Adds these commands.
+    #[cfg(feature = "runner")]
+    pub(crate) fn with(mut self, commands: impl IntoIterator<Item = impl std::borrow::Borrow<Cmd>>) -> Self {
+        commands.into_iter().for_each(|command| self.add(command.borrow()));
+        self
+    }
+
     pub(crate) fn add(&mut self, command: &Cmd) {
         let start = self.bytes.len();
         command.write_packed_command(&mut self.bytes);

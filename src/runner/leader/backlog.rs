@@ -13,7 +13,7 @@ use crate::runner::error::Error;
 use crate::runner::model::QueueLoad;
 use crate::runner::settings::Queue;
 use crate::runner::store::{
-    InstanceCount, InstanceRecord, LoadPart, QueueReading, QueueStore, Registry, Session,
+    InstanceCount, InstanceRecord, LoadPart, QUEUES_PER_TRIP, QueueReading, QueueStore, Registry, Session,
 };
 
 #[derive(Default)]
@@ -116,7 +116,7 @@ impl BacklogReader {
         }
 
         let mut readings = Vec::new();
-        for trip in stores.chunks(term.session.stats().queues_per_trip()) {
+        for trip in stores.chunks(QUEUES_PER_TRIP) {
             let began = Instant::now();
             for (store, reading) in trip.iter().zip(group.read_queues(&mut term.session, trip)) {
                 match reading {

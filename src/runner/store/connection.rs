@@ -248,7 +248,7 @@ impl BoundedConnection {
         key: &str,
         commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
     ) -> Vec<Reply> {
-        self.send_with(Request::about(key), commands)
+        self.call(&Request::about(key).with(commands))
     }
 
     /// Like [`send_all`](Self::send_all), but all scripts can go as digests. One that the server has lost then runs after
@@ -258,16 +258,7 @@ impl BoundedConnection {
         key: &str,
         commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
     ) -> Vec<Reply> {
-        self.send_with(Request::about(key).in_any_order(), commands)
-    }
-
-    fn send_with(
-        &mut self,
-        mut request: Request,
-        commands: impl IntoIterator<Item = impl Borrow<Cmd>>,
-    ) -> Vec<Reply> {
-        commands.into_iter().for_each(|command| request.add(command.borrow()));
-        self.call(&request)
+        self.call(&Request::about(key).in_any_order().with(commands))
     }
 
     /// Sends requests that do not depend on each other, and returns the replies to each. That takes one round trip, and one call

@@ -28,7 +28,7 @@ use super::reply::{is_denied, malformed, text, unsigned};
 use super::{QueueKeys, QueueStore, Registry, Script, Session, coalesce, script};
 use crate::base::{from_unix_ms, log};
 use crate::election::Leader;
-use crate::redis::CallError;
+use crate::redis::{CallError, Reply, Request};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{QueueLoad, Stats, due_time};
 
@@ -64,9 +64,7 @@ impl StatsStore<'_> {
             let mut session = store.session(connection);
             let registry = session.registry().read()?;
             let (mut stats, instances) = session.stats().read_with_instances(&registry, leader)?;
-            // On a cluster each other queue costs a round trip, so a queue that is probably idle does without them.
-            let is_worth_reading = !store.keys.is_cluster || !stats.load.seems_idle();
-            if registry.has_several_queues() && stats.load.depends_on_others() && is_worth_reading {
+            if registry.has_several_queues() && stats.load.depends_on_others() {
                 match session.stats().read_other_loads(&registry, &instances, stats.load.average) {
                     Ok(others) => stats.predicted_wait = stats.load.predicted_wait(&others),
                     // This queue's figures must not depend on another's node or permissions.
@@ -128,29 +126,21 @@ impl StatsStore<'_> {
         self.complete_backlog(reply.map_err(|error| not_measured(keys, error))?)
     }
 
-    /// Returns the replies to each of the reads. It takes one round trip for all, or on a cluster one for each. Fails if any
-    /// command does, except that a lasting refusal to read the pause gives nil.
-    fn send_reads(&mut self, reads: &[KeyReads]) -> Result<Vec<Vec<Value>>, Error> {
+    /// Returns the replies to each of the reads. It takes one round trip. Fails if any command does, except
+    /// that a lasting refusal to read the pause gives nil.
+    fn send_reads(&mut self, reads: &[Request]) -> Result<Vec<Vec<Value>>, Error> {
         let keys = self.session.keys;
-        let keys_per_trip = if keys.is_cluster { 1 } else { reads.len() };
-
-        let mut by_key = Vec::new();
-        for trip in reads.chunks(keys_per_trip) {
-            let commands = trip.iter().flat_map(|reads| &reads.commands);
-            let mut replies = self.session.connection.send_in_any_order(&trip[0].key, commands).into_iter();
-
-            for KeyReads { key, commands } in trip {
-                let values = Result::from_iter(replies.by_ref().take(commands.len()));
-                by_key.push(match values.map_err(|error| Error::call(format!("read {key:?}"), error)) {
-                    // As for the workers, a pause that this user may not read does not count.
-                    Err(error) if *key == keys.paused() && error.kind() == ErrorKind::Permanent => {
-                        vec![Value::Nil]
-                    }
-                    values => values?,
-                });
+        let values = |(read, replies): (&Request, Vec<Reply>)| {
+            let key = read.key();
+            match Result::from_iter(replies).map_err(|error| Error::call(format!("read {key:?}"), error)) {
+                // As for the workers, a pause that this user may not read does not count.
+                Err(error) if key == keys.paused() && error.kind() == ErrorKind::Permanent => {
+                    Ok(vec![Value::Nil])
+                }
+                values => values,
             }
-        }
-        Ok(by_key)
+        };
+        reads.iter().zip(self.session.connection.send_each(reads)).map(values).collect()
     }
 
     /// Reads the reply of the backlog's script, and corrects its ages for a coalescing key: each new task replaces the key's
@@ -178,13 +168,6 @@ impl StatsStore<'_> {
 
 fn not_measured(keys: &QueueKeys, error: CallError) -> Error {
     Error::call(format!("measure the stream {:?}", keys.stream), error)
-}
-
-/// Commands that read a key, and others in its slot.
-struct KeyReads {
-    /// The key that decides on the slot, and that an error names.
-    key: String,
-    commands: Vec<Cmd>,
 }
 
 /// The replies to [`stats_reads`], in its order.
@@ -220,11 +203,11 @@ impl StatsReplies {
     }
 }
 
-/// The commands that read a queue's statistics: one [`KeyReads`] for each field of [`StatsReplies`], in that order, and one
+/// The commands that read a queue's statistics: one [`Request`] for each field of [`StatsReplies`], in that order, and one
 /// for each delayed set.
-fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<KeyReads> {
+fn stats_reads(store: &QueueStore, registry: &Registry) -> Vec<Request> {
     let keys = &store.keys;
-    let about = |key: &str, commands| KeyReads { key: key.to_owned(), commands };
+    let about = |key: &str, commands: Vec<Cmd>| Request::about(key).in_any_order().with(commands);
     let read = |command: &str, key: &str| cmd(command).arg(key).take();
 
     // The backlog is counted differently if acknowledged entries are deleted. The caller may only know the queue's name, and

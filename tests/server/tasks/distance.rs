@@ -383,6 +383,27 @@ fn ten_queues_on_a_cluster_need_few_round_trips() {
 }
 
 #[test]
+fn a_queues_figures_take_no_more_round_trips_on_a_cluster() -> TaskResult {
+    let (server, [node]) = (Server::start(), hosted::nodes());
+    let round_trips = |server: &Server, url: &str| -> Result<u64, Box<dyn std::error::Error + Send + Sync>> {
+        // The predicted wait reads the other queues, which the runner has registered.
+        let group = Group::new(server, url, 10);
+        group.proxy.pass();
+        let _runner = group.start_and_warm_up();
+        let proxy = Proxy::to(server);
+        let client = Client::builder(url_at(url, proxy.port()), &*group.name).call_limit(CAP).connect()?;
+        client.stats()?;
+
+        let before = proxy.traffic().round_trips;
+        client.stats()?;
+        Ok(proxy.traffic().round_trips - before)
+    };
+    let cluster_url = format!("redis+cluster://127.0.0.1:{}?ephemeral=true", node.port());
+    assert_eq!(round_trips(&node, &cluster_url)?, round_trips(&server, &server.url())?);
+    Ok(())
+}
+
+#[test]
 #[ignore = "slow"]
 fn a_distant_runner_with_100_queues_stops_cleanly() -> TaskResult {
     let server = Server::start();

@@ -6,7 +6,7 @@ use redis::{Cmd, Value, cmd};
 
 use super::backlog::{Backlog, backlog_command, parse_backlog};
 use super::{QUEUE_AVERAGE, SINCE_RESUME, StatsStore, not_measured};
-use crate::redis::Reply;
+use crate::redis::{Reply, Request};
 use crate::runner::error::Error;
 use crate::runner::model::LimitInfo;
 use crate::runner::store::limits::inspect::parse_limits;
@@ -14,7 +14,7 @@ use crate::runner::store::reply::{is_denied, malformed, unsigned};
 use crate::runner::store::{QueueStore, Session};
 
 /// Bounds the time for which one pipeline occupies the server.
-const QUEUES_PER_TRIP: usize = 16;
+pub(crate) const QUEUES_PER_TRIP: usize = 16;
 
 /// What can be read about a queue. All of it is in the stream's slot.
 #[derive(Clone, Copy, PartialEq)]
@@ -59,23 +59,24 @@ impl Averages {
 }
 
 impl StatsStore<'_> {
-    /// How many queues can share a round trip. On a cluster, each has its own slot.
-    pub(crate) fn queues_per_trip(&self) -> usize {
-        if self.session.keys.is_cluster { 1 } else { QUEUES_PER_TRIP }
-    }
-
     /// Reads these parts of each queue, and returns the results in the same order.
     pub(crate) fn read_parts<'q>(
         &mut self,
         queues: impl IntoIterator<Item = &'q QueueStore>,
         parts: &[LoadPart],
     ) -> Vec<Result<QueueReading, Error>> {
+        let queues = Vec::from_iter(queues);
+        let request = |queue: &&QueueStore| {
+            Request::about(&queue.keys.stream)
+                .in_any_order()
+                .with(parts.iter().map(|part| part.command(queue)))
+        };
+
         let mut readings = Vec::new();
-        for trip in Vec::from_iter(queues).chunks(self.queues_per_trip()) {
-            let commands = trip.iter().flat_map(|queue| parts.iter().map(|part| part.command(queue)));
-            let mut replies = self.session.connection.send_in_any_order(&trip[0].keys.stream, commands);
-            for queue in trip {
-                let of_queue = parts.iter().copied().zip(replies.drain(..parts.len()));
+        for trip in queues.chunks(QUEUES_PER_TRIP) {
+            let replies = self.session.connection.send_each(&Vec::from_iter(trip.iter().map(request)));
+            for (queue, replies) in trip.iter().zip(replies) {
+                let of_queue = parts.iter().copied().zip(replies);
                 readings.push(self.session.for_queue(queue).stats().complete_reading(of_queue));
             }
         }
