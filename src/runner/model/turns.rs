@@ -7,7 +7,7 @@ const STEP: u128 = 1 << 64;
 
 /// Shares the workers among the queues by stride scheduling: each start moves its queue forward by the inverse of its weight,
 /// and the queue that is furthest behind goes next. Under *strict* priority, no queue moves, so the highest weight goes next.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Turns {
     weights: Vec<u32>,
     is_strict: bool,
@@ -29,8 +29,6 @@ pub(crate) struct FetchDemand {
     pub(crate) ready: Vec<usize>,
     /// Those that may be read now, but were empty at their last read.
     pub(crate) empty: Vec<usize>,
-    /// Those that expect the next task of a rate limit, and so keep their place in the order.
-    pub(crate) expecting: Vec<usize>,
     /// How many entries the queue with the highest weight may give.
     pub(crate) longest_turn: u32,
     /// How many entries the instance would now hold at most.
@@ -51,30 +49,34 @@ impl Turns {
         Self { positions: vec![0; weights.len()], weights, is_strict }
     }
 
-    /// Chooses which of these queues starts a task.
-    pub(crate) fn next(&self, startable: impl Iterator<Item = Startable>) -> Option<usize> {
+    /// Chooses which of these queues starts a task, and moves it forward.
+    ///
+    /// `delayed_by` gives the queues whose next task such a start would keep waiting. It gives way if one of those is due first.
+    pub(crate) fn start<Q: IntoIterator<Item = usize>>(
+        &mut self,
+        startable: impl Iterator<Item = Startable>,
+        delayed_by: impl Fn(usize) -> Q,
+    ) -> Option<usize> {
+        let gives_way =
+            |queue| delayed_by(queue).into_iter().any(|other| self.rank(other, 0) < self.rank(queue, 0));
         let rank = |it: &Startable| (Reverse(it.has_waited_long && !self.is_strict), self.rank(it.queue, 0));
-        Some(startable.min_by_key(rank)?.queue)
-    }
-
-    /// Moves a queue forward for a task that it starts.
-    pub(crate) fn charge(&mut self, queue: usize) {
+        let queue = startable.filter(|it| !gives_way(it.queue)).min_by_key(rank)?.queue;
         self.positions[queue] += self.stride(queue);
-    }
-
-    /// Chooses a queue and charges it, as a worker does.
-    #[cfg(test)]
-    pub(crate) fn start(&mut self, startable: impl Iterator<Item = Startable>) -> Option<usize> {
-        self.next(startable).inspect(|&queue| self.charge(queue))
+        Some(queue)
     }
 
     /// Orders the queues by when their next unfetched task is due. `at_hand` has each queue's number of fetched tasks that
-    /// a free worker could start.
+    /// a free worker could start. The queues that are `expecting` the next task of a rate limit keep their place.
     ///
     /// A worker starts whatever is at hand. So a queue gives only what its weight allows beside the highest of the ready ones.
-    pub(crate) fn plan_fetch(&mut self, demand: &FetchDemand, at_hand: &[usize]) -> Vec<Turn> {
+    pub(crate) fn plan_fetch(
+        &mut self,
+        demand: &FetchDemand,
+        at_hand: &[usize],
+        expecting: &[usize],
+    ) -> Vec<Turn> {
         let with_tasks_at_hand = (0..at_hand.len()).filter(|&queue| at_hand[queue] > 0);
-        let with_tasks_to_come = demand.ready.iter().chain(&demand.expecting).copied();
+        let with_tasks_to_come = demand.ready.iter().chain(expecting).copied();
         self.level(&Vec::from_iter(with_tasks_at_hand.chain(with_tasks_to_come)), demand.most_held);
 
         let ready = demand.ready.iter().map(|&queue| (queue, true));
@@ -93,16 +95,17 @@ impl Turns {
         order.into_iter().map(turn).collect()
     }
 
-    /// Whether the next task of this queue is due before that of the other.
-    pub(crate) fn precedes(&self, queue: usize, other: usize) -> bool {
-        self.rank(queue, 0) < self.rank(other, 0)
-    }
-
-    /// All queues, the one whose task is due first at the front.
-    pub(crate) fn order(&self) -> Vec<usize> {
-        let mut queues = Vec::from_iter(0..self.weights.len());
+    /// The queues whose next task is due before one of those at hand that these `workers` would start next, the most urgent
+    /// first. `None` if nothing is at hand.
+    pub(crate) fn overtaking(&self, at_hand: &[usize], workers: usize) -> Option<Vec<usize>> {
+        let mut behind = Some(workers.min(at_hand.iter().sum())).filter(|count| *count > 0)?;
+        let mut queues = Vec::from_iter(0..at_hand.len());
         queues.sort_unstable_by_key(|&queue| self.rank(queue, 0));
-        queues
+        queues.retain(|&queue| {
+            behind = behind.saturating_sub(at_hand[queue]);
+            behind > 0
+        });
+        Some(queues)
     }
 
     /// Counts all positions from the lowest among the queues that have tasks. So a queue without any saves up no turns.

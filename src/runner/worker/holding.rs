@@ -63,8 +63,7 @@ pub(super) fn hold(
 /// A batch stays if one of its entries has waited in vain for an instance that knows its task, since handing the entry back
 /// would restart that wait.
 pub(super) fn withdraw_waiting(instance: &Instance, queue: &QueueState) {
-    for shared in
-        instance.pool.remove_waiting(|shared| shared.queue == queue.index && shared.can_be_returned())
+    for shared in instance.pool.remove_waiting(|shared| shared.queue == queue.index && shared.can_be_returned)
     {
         queue.fetched.withdraw(&shared.batch);
     }

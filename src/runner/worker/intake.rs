@@ -8,15 +8,14 @@
 //! | returned | handed back to the group by an instance, and free to claim at once |
 //! | look | one round of the thread that [`reclaim`]s |
 //!
-//! [`rules`] and [`throughput`] decide when to take entries and how many, without I/O or a clock. The [`gate`] says why a
-//! queue takes none. Fetchers and [watchers](watch) each have a [`reader`], which makes their calls.
+//! [`rules`] and [`throughput`] decide when to take entries and how many, without I/O or a clock. Fetchers and
+//! [watchers](watch) each have a [`reader`], which makes their calls.
 //!
 //! This part passes entries to `holding`, and calls `running` about suspects and expiring tasks. It never starts a task. The
 //! other parts only report events to its [`state`].
 
 mod claim;
 pub(crate) mod fetch;
-mod gate;
 mod reader;
 pub(crate) mod reclaim;
 mod refused;

@@ -7,13 +7,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 
 fn demand(ready: &[usize], empty: &[usize]) -> FetchDemand {
-    FetchDemand {
-        ready: ready.to_vec(),
-        empty: empty.to_vec(),
-        longest_turn: 60,
-        most_held: 10,
-        expecting: Vec::new(),
-    }
+    FetchDemand { ready: ready.to_vec(), empty: empty.to_vec(), longest_turn: 60, most_held: 10 }
 }
 
 fn in_time(queue: usize) -> Startable {
@@ -22,10 +16,10 @@ fn in_time(queue: usize) -> Startable {
 
 /// How many of the next starts go to each of three queues, if those that are `ready` always have a task at hand.
 fn shares(turns: &mut Turns, ready: &[usize], starts: usize) -> [usize; 3] {
-    turns.plan_fetch(&demand(ready, &[]), &[0; 3]);
+    turns.plan_fetch(&demand(ready, &[]), &[0; 3], &[]);
     let mut shares = [0; 3];
     for _ in 0..starts {
-        shares[turns.start(ready.iter().copied().map(in_time)).expect("a queue")] += 1;
+        shares[turns.start(ready.iter().copied().map(in_time), |_| []).expect("a queue")] += 1;
     }
     shares
 }
@@ -36,7 +30,7 @@ fn queues_share_by_weight_and_an_empty_one_saves_up_no_turns() {
     assert_eq!(shares(&mut turns, &[0, 1, 2], 1000), [100, 600, 300]);
     assert_eq!(shares(&mut turns, &[1, 2], 900), [0, 600, 300]);
 
-    turns.plan_fetch(&demand(&[1, 2], &[0]), &[0; 3]);
+    turns.plan_fetch(&demand(&[1, 2], &[0]), &[0; 3], &[]);
     assert!(matches!(shares(&mut turns, &[0, 1, 2], 100), [10..=11, 59..=60, 29..=30]));
 }
 
@@ -46,7 +40,7 @@ fn a_queue_owes_no_more_than_the_instance_holds_and_nothing_once_all_are_empty()
         let mut turns = Turns::new(vec![1, 1, 1], false);
         shares(&mut turns, &[0], 1000);
         if were_all_empty {
-            turns.plan_fetch(&demand(&[], &[0, 1]), &[0; 3]);
+            turns.plan_fetch(&demand(&[], &[0, 1]), &[0; 3], &[]);
         }
         assert_eq!(shares(&mut turns, &[0, 1], owed + 1), [1, owed, 0]);
     }
@@ -57,14 +51,13 @@ fn in_strict_order_the_highest_weight_goes_first() {
     let mut turns = Turns::new(vec![1, 6, 3], true);
     assert_eq!(shares(&mut turns, &[0, 1, 2], 10), [0, 10, 0]);
     assert_eq!(shares(&mut turns, &[0, 2], 10), [0, 0, 10]);
-    assert_eq!(turns.order(), [1, 2, 0]);
 }
 
 #[test]
 fn a_fetch_begins_with_the_queue_that_lacks_its_next_task_and_gives_each_its_weights_part() {
     let mut turns = Turns::new(vec![1, 6, 3], false);
     let mut plan = |ready: &[usize], empty: &[usize]| {
-        let plan = turns.plan_fetch(&demand(ready, empty), &[0, 12, 3]);
+        let plan = turns.plan_fetch(&demand(ready, empty), &[0, 12, 3], &[]);
         Vec::from_iter(plan.iter().map(|turn| (turn.queue, turn.most)))
     };
     assert_eq!(plan(&[0, 1, 2], &[]), [(0, 10), (2, 30), (1, 60)]);
@@ -76,7 +69,7 @@ fn an_empty_queue_is_read_before_a_backlog_unless_that_has_strict_priority() {
     for (is_strict, first) in [(false, 1), (true, 0)] {
         let mut turns = Turns::new(vec![6, 1, 1], is_strict);
         shares(&mut turns, &[0], 100);
-        assert_eq!(turns.plan_fetch(&demand(&[0], &[1]), &[0; 3])[0].queue, first);
+        assert_eq!(turns.plan_fetch(&demand(&[0], &[1]), &[0; 3], &[])[0].queue, first);
     }
 }
 
@@ -84,8 +77,14 @@ fn an_empty_queue_is_read_before_a_backlog_unless_that_has_strict_priority() {
 fn a_task_that_has_waited_long_goes_first_unless_the_priority_is_strict() {
     for (is_strict, first) in [(false, 1), (true, 0)] {
         let startable = [in_time(0), Startable { queue: 1, has_waited_long: true }];
-        assert_eq!(Turns::new(vec![6, 1], is_strict).start(startable.into_iter()), Some(first));
+        assert_eq!(Turns::new(vec![6, 1], is_strict).start(startable.into_iter(), |_| []), Some(first));
     }
+}
+
+#[test]
+fn a_start_gives_way_only_to_a_task_that_is_due_before_it() {
+    let start = |delayed| Turns::new(vec![1, 3, 6], false).start([in_time(1)].into_iter(), |_| [delayed]);
+    assert_eq!([0, 2].map(start), [Some(1), None]);
 }
 
 struct ModelQueue {
@@ -153,16 +152,11 @@ impl Model {
         let mut room = self.most_held() - busy - self.at_hand.iter().sum::<usize>();
         if self.in_flight.is_none() && room > 0 {
             let (empty, ready) = (0..self.queues.len()).partition(|&index| self.queues[index].is_known_empty);
-            let demand = FetchDemand {
-                ready,
-                empty,
-                longest_turn: room as u32,
-                most_held: self.most_held() as u64,
-                expecting: Vec::new(),
-            };
+            let demand =
+                FetchDemand { ready, empty, longest_turn: room as u32, most_held: self.most_held() as u64 };
 
             let mut found = Vec::new();
-            for turn in self.turns.plan_fetch(&demand, &self.at_hand) {
+            for turn in self.turns.plan_fetch(&demand, &self.at_hand, &[]) {
                 let asked = room.min(turn.most as usize);
                 if asked > 0 {
                     let queue = &mut self.queues[turn.queue];
@@ -196,7 +190,7 @@ impl Model {
     fn start_tasks(&mut self, now: u64) {
         for free_at in self.workers.iter_mut().filter(|free_at| **free_at <= now) {
             let startable = (0..self.queues.len()).filter(|&index| self.at_hand[index] > 0);
-            let Some(index) = self.turns.start(startable.map(in_time)) else { return };
+            let Some(index) = self.turns.start(startable.map(in_time), |_| []) else { return };
             self.at_hand[index] -= 1;
             self.queues[index].starts += 1;
             *free_at = now + self.queues[index].run_time;

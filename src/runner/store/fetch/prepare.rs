@@ -6,7 +6,7 @@ use redis::cmd;
 
 use super::pending::MAX_IDS;
 use crate::base::log;
-use crate::redis::{Reply, Request};
+use crate::redis::Request;
 use crate::runner::store::reply::decode;
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 
@@ -32,41 +32,27 @@ pub(crate) fn prepare_fetched(
     consumer: &str,
     queues: &[Preparation<'_>],
 ) -> Vec<HashSet<String>> {
-    let needed = queues.iter().filter(|queue| queue.is_needed());
-    let requests = Vec::from_iter(needed.map(|queue| queue.request(consumer)));
-    let mut replies = connection.send_each(&requests).into_iter();
+    let is_needed =
+        |(_, queue): &(usize, &Preparation<'_>)| queue.needs_cancellations || !queue.expiring.is_empty();
+    let needed = queues.iter().enumerate().filter(is_needed);
+    let requests = Vec::from_iter(needed.clone().map(|(_, queue)| request(queue, consumer)));
 
-    let cancelled = |queue: &Preparation<'_>| {
-        let own_replies = if queue.is_needed() { replies.next() } else { None };
-        queue.cancelled(own_replies.unwrap_or_default())
-    };
-    queues.iter().map(cancelled).collect()
+    let mut cancelled = vec![HashSet::new(); queues.len()];
+    for ((index, queue), mut replies) in needed.zip(connection.send_each(&requests)) {
+        if let Some(Err(error)) = replies.iter().find(|reply| reply.is_err()) {
+            log::debug!("could not prepare the fetched tasks of queue {:?}: {error}", queue.store.name);
+        }
+        if queue.needs_cancellations {
+            cancelled[index] = replies.swap_remove(0).and_then(decode).unwrap_or_default();
+        }
+    }
+    cancelled
 }
 
-impl Preparation<'_> {
-    fn is_needed(&self) -> bool {
-        self.needs_cancellations || !self.expiring.is_empty()
-    }
-
-    fn request(&self, consumer: &str) -> Request {
-        let keys = &self.store.keys;
-        let mut request = Request::about(&keys.stream).in_any_order();
-        if self.needs_cancellations {
-            request.add(cmd("ZRANGE").arg(keys.cancelled()).arg(0).arg(-1));
-        }
-        for ids in self.expiring.chunks(MAX_IDS) {
-            request.add(UNCOUNT_DELIVERIES.eval_with(&[&keys.stream], &[&*keys.group, consumer]).arg(ids));
-        }
-        request
-    }
-
-    fn cancelled(&self, replies: Vec<Reply>) -> HashSet<String> {
-        if let Some(Err(error)) = replies.iter().find(|reply| reply.is_err()) {
-            log::debug!("could not prepare the fetched tasks of queue {:?}: {error}", self.store.name);
-        }
-        match replies.into_iter().next() {
-            Some(Ok(ids)) if self.needs_cancellations => decode(ids).unwrap_or_default(),
-            _ => HashSet::new(),
-        }
-    }
+fn request(queue: &Preparation<'_>, consumer: &str) -> Request {
+    let keys = &queue.store.keys;
+    let read = queue.needs_cancellations.then(|| cmd("ZRANGE").arg(keys.cancelled()).arg(0).arg(-1).take());
+    let uncount =
+        |ids| UNCOUNT_DELIVERIES.eval_with(&[&keys.stream], &[&*keys.group, consumer]).arg(ids).take();
+    Request::about(&keys.stream).in_any_order().with(read).with(queue.expiring.chunks(MAX_IDS).map(uncount))
 }

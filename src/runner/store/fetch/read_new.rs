@@ -8,14 +8,14 @@
 
 use std::time::Duration;
 
-use redis::{Cmd, Value, cmd};
+use redis::{Value, cmd};
 
 use super::missing_group::check_groups;
 use crate::base::millis;
 use crate::redis::{CallError, Request};
 use crate::runner::model::{Entry, Fields};
 use crate::runner::settings::MAX_PLAIN_READ;
-use crate::runner::store::reply::{bytes, int, list, malformed, pairs, text, unexpected};
+use crate::runner::store::reply::{bytes, list, malformed, pairs, text, unexpected, unsigned};
 use crate::runner::store::{BoundedConnection, QueueStore, Script, script};
 use crate::runner::threads::StopSignal;
 
@@ -25,12 +25,8 @@ const READ_BYTES: usize = 1 << 20;
 
 /// In the reply to XREADGROUP, an entry is inside three lists: all streams, one stream, and its entries.
 const PLAIN_ENTRY_DEPTH: usize = 3;
-/// The script's reply has the list of all strings as its first element.
-const SCRIPT_STRINGS_DEPTH: usize = 1;
-/// In that reply, a negative number follows the entries of each queue that the script has finished. These two say that it is empty, or
-/// that reading it has failed.
-const EMPTIED: i64 = -1;
-const FAILED: i64 = -3;
+/// In the script's reply, a queue's strings are inside two: all queues, and one queue.
+const SCRIPT_STRINGS_DEPTH: usize = 2;
 
 /// Which undelivered entries to read.
 pub(crate) struct ReadRequest<'a> {
@@ -44,13 +40,17 @@ pub(crate) struct ReadRequest<'a> {
     pub(crate) block: Option<Duration>,
 }
 
+impl ReadRequest<'_> {
+    fn streams(&self) -> Vec<&str> {
+        self.queues.iter().map(|queue| &*queue.store.keys.stream).collect()
+    }
+}
+
 /// The bounds of one queue in a [`ReadRequest`].
 pub(crate) struct QueueRead<'a> {
     pub(crate) store: &'a QueueStore,
     /// The most entries from this queue: at least 1.
     pub(crate) most: u32,
-    /// How many of them a script reads before it counts their bytes. Further steps follow while those last.
-    pub(crate) first_step: u32,
 }
 
 /// What a read has found in one queue.
@@ -82,12 +82,17 @@ fn read_plainly(
     request: &ReadRequest<'_>,
     stopping: &StopSignal,
 ) -> Result<Vec<NewEntries>, CallError> {
-    let keys = &request.queues[0].store.keys;
-    let read = Request::one(&keys.stream, &xreadgroup(request)).pack_lists_at(PLAIN_ENTRY_DEPTH);
+    let ReadRequest { queues, consumer, count, block } = *request;
+    let keys = &queues[0].store.keys;
+    let mut read = cmd("XREADGROUP");
+    read.arg("GROUP").arg(&keys.group).arg(consumer).arg("COUNT").arg(count);
+    read.arg(block.map(|block| ("BLOCK", millis(block))));
+    read.arg("STREAMS").arg(request.streams()).arg(vec![">"; queues.len()]);
+    let read = Request::one(&keys.stream, &read).pack_lists_at(PLAIN_ENTRY_DEPTH);
 
     // A stop interrupts a read that blocks. It waits for one that does not, since the server might still execute an abandoned
     // read after the stop has handed this consumer's entries back, and so leave it with new ones.
-    let reply = match request.block {
+    let reply = match block {
         Some(block) => connection.request_until(stopping, block + connection.call_limit(), &read)?,
         None => connection.request(&read)?,
     };
@@ -104,42 +109,20 @@ fn read_plainly(
 
     // Some servers reply with empty streams instead of an error if the group does not exist.
     check_groups(connection, keys, &streams)?;
-    let found = by_queue(request.queues, streams).ok_or_else(malformed)?;
-    let new_entries = |entries: Vec<Entry>| NewEntries {
-        is_emptied: entries.len() < request.count as usize,
-        has_failed: false,
-        entries,
+    by_queue(request, streams).ok_or_else(malformed)
+}
+
+/// Parses each stream's entries, and puts them in the order of the request. The reply leaves out the streams that have none.
+fn by_queue(request: &ReadRequest<'_>, mut streams: Vec<(Value, Value)>) -> Option<Vec<NewEntries>> {
+    let new_entries = |name: &str| {
+        let stream = streams.extract_if(.., |(stream, _)| text(stream) == Some(name)).next();
+        let packed = stream.map_or(Some(Vec::new()), |(_, entries)| list(entries))?;
+        let entries: Vec<Entry> =
+            packed.into_iter().map(Entry::from_packed_delivery).collect::<Option<_>>()?;
+        Some(NewEntries { is_emptied: entries.len() < request.count as usize, has_failed: false, entries })
     };
-    Ok(found.into_iter().map(new_entries).collect())
-}
-
-fn xreadgroup(request: &ReadRequest<'_>) -> Cmd {
-    let ReadRequest { queues, consumer, count, block } = *request;
-
-    let mut read = cmd("XREADGROUP");
-    read.arg("GROUP").arg(&queues[0].store.keys.group).arg(consumer).arg("COUNT").arg(count);
-    if let Some(block) = block {
-        read.arg("BLOCK").arg(millis(block));
-    }
-
-    read.arg("STREAMS");
-    for queue in queues {
-        read.arg(&queue.store.keys.stream);
-    }
-    for _ in queues {
-        read.arg(">");
-    }
-    read
-}
-
-/// Parses each stream's entries, and puts them in the order of `queues`. The reply leaves out the streams that have none.
-fn by_queue(queues: &[QueueRead<'_>], streams: Vec<(Value, Value)>) -> Option<Vec<Vec<Entry>>> {
-    let mut all = Vec::from_iter(queues.iter().map(|_| Vec::new()));
-    for (stream, entries) in streams {
-        let index = queues.iter().position(|queue| Some(&*queue.store.keys.stream) == text(&stream))?;
-        all[index] = list(entries)?.into_iter().map(Entry::from_packed_delivery).collect::<Option<_>>()?;
-    }
-    Some(all)
+    let found = request.streams().into_iter().map(new_entries).collect();
+    if streams.is_empty() { found } else { None }
 }
 
 /// Reads the queues of the request in order, until it has enough entries or [`READ_BYTES`].
@@ -148,65 +131,50 @@ fn read_by_script(
     request: &ReadRequest<'_>,
 ) -> Result<Vec<NewEntries>, CallError> {
     let keys = &request.queues[0].store.keys;
-    let streams = Vec::from_iter(request.queues.iter().map(|queue| &*queue.store.keys.stream));
-    let mut eval = READ_NEW.eval(&streams);
+    let mut eval = READ_NEW.eval(&request.streams());
     eval.arg(&keys.group).arg(request.consumer).arg(request.count).arg(READ_BYTES);
     for queue in request.queues {
-        eval.arg(queue.most).arg(queue.first_step);
+        eval.arg(queue.most);
     }
 
-    let read = Request::one(&keys.stream, &eval).pack_lists_at(SCRIPT_STRINGS_DEPTH);
-    let reply = connection.request(&read)?;
-    split_into_queues(reply).filter(|found| found.len() <= streams.len()).ok_or_else(malformed)
+    let reply = connection.request(&Request::one(&keys.stream, &eval).pack_lists_at(SCRIPT_STRINGS_DEPTH))?;
+    let queues = list(reply).filter(|queues| queues.len() <= request.queues.len());
+    queues.and_then(|queues| queues.into_iter().map(parse_queue).collect()).ok_or_else(malformed)
 }
 
-/// Parses the script's reply. Its first element is one packed string with the ids, field names and values of all entries.
-/// Each entry's number of fields follows, and a negative number after each queue that is finished.
-fn split_into_queues(reply: Value) -> Option<Vec<NewEntries>> {
+/// Parses what the script says about one queue.
+fn parse_queue(reply: Value) -> Option<NewEntries> {
     let mut values = list(reply)?.into_iter();
-    let strings = bytes(values.next()?)?;
-    let numbers: Vec<i64> = values.map(|value| int(&value)).collect::<Option<_>>()?;
-    let field_counts = Vec::from_iter(numbers.iter().copied().filter(|number| *number >= 0));
-    let mut entries = split_into_entries(strings, &field_counts)?.into_iter();
-
-    let new_entries = |numbers: &[i64]| {
-        let count = numbers.iter().filter(|number| **number >= 0).count();
-        NewEntries {
-            entries: entries.by_ref().take(count).collect(),
-            is_emptied: numbers.last() == Some(&EMPTIED),
-            has_failed: numbers.last() == Some(&FAILED),
-        }
-    };
-    Some(numbers.split_inclusive(|number| *number < 0).map(new_entries).collect())
+    let ending = values.next()?;
+    Some(NewEntries {
+        entries: split_into_entries(bytes(values.next()?)?, values.as_slice())?,
+        is_emptied: text(&ending)? == "emptied",
+        has_failed: text(&ending)? == "failed",
+    })
 }
 
-/// Splits the packed strings of entries that have these numbers of fields.
-fn split_into_entries(mut strings: Vec<u8>, field_counts: &[i64]) -> Option<Vec<Entry>> {
-    let starts = entry_starts(&strings, field_counts)?;
+/// Splits the packed strings of entries that have these numbers of fields. `None` if the two do not add up.
+fn split_into_entries(mut strings: Vec<u8>, field_counts: &[Value]) -> Option<Vec<Entry>> {
+    let mut starts = Vec::with_capacity(field_counts.len());
+    let mut end = 0;
+    for field_count in field_counts {
+        starts.push(end);
+        end += Fields::packed_len(&strings[end..], unsigned(field_count)?)?;
+    }
+    if end != strings.len() {
+        return None;
+    }
 
     // Cutting from the end frees memory as the entries are copied, so that only one large task at a time is held twice.
     let mut entries = Vec::with_capacity(starts.len());
     for start in starts.into_iter().rev() {
-        let packed = Value::BulkString(strings.split_off(start));
-        entries.push(Entry::from_packed_delivery(packed)?);
-
+        entries.push(Entry::from_packed_delivery(Value::BulkString(strings.split_off(start)))?);
         if strings.capacity() - strings.len() > READ_BYTES {
             strings.shrink_to_fit();
         }
     }
     entries.reverse();
     Some(entries)
-}
-
-/// Where each entry begins in `strings`. `None` if the entries do not add up to exactly these strings.
-fn entry_starts(strings: &[u8], field_counts: &[i64]) -> Option<Vec<usize>> {
-    let mut starts = Vec::with_capacity(field_counts.len());
-    let mut position = 0;
-    for &field_count in field_counts {
-        starts.push(position);
-        position += Fields::packed_len(&strings[position..], u64::try_from(field_count).ok()?)?;
-    }
-    (position == strings.len()).then_some(starts)
 }
 
 #[cfg(test)]
@@ -225,7 +193,7 @@ mod tests {
         let mut connection = store.connection(&Arc::default(), CAP);
         store.session(&mut connection).consumer_group().create().expect("a new group");
 
-        let queues = [QueueRead { store: &store, most: count, first_step: count }];
+        let queues = [QueueRead { store: &store, most: count }];
         let request = ReadRequest { queues: &queues, consumer: "worker", count, block: None };
         let mut found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
         let strings = |entry: &Entry| {
@@ -279,11 +247,8 @@ mod tests {
                     &size.to_string(),
                 ]);
             }
-            let queues = Vec::from_iter(stores.iter().zip(most).map(|(store, most)| QueueRead {
-                store,
-                most,
-                first_step: 1,
-            }));
+            let queues =
+                Vec::from_iter(stores.iter().zip(most).map(|(store, most)| QueueRead { store, most }));
             let request = ReadRequest { queues: &queues, consumer: "worker", count, block: None };
             let found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
             Vec::from_iter(found.iter().map(|found| (found.entries.len(), found.is_emptied)))
@@ -292,8 +257,8 @@ mod tests {
         assert_eq!(read(50, 1, [60, 60, 60], [50; 3]), [(50, false)]);
         assert_eq!(read(50, 1, [3, 0, 60], [50; 3]), [(3, true), (0, true), (47, false)]);
         assert_eq!(read(50, 1, [60, 5, 5], [4, 50, 50]), [(4, false), (5, true), (5, true)]);
-        // The bytes run out after steps of one entry and of two.
-        assert_eq!(read(50, READ_BYTES / 2, [0, 9, 1], [50; 3]), [(0, true), (3, false)]);
+        // The bytes run out after steps of two entries and of four.
+        assert_eq!(read(50, READ_BYTES / 3, [0, 9, 1], [50; 3]), [(0, true), (6, false)]);
     }
 
     #[test]
@@ -308,7 +273,7 @@ mod tests {
         server.command(&["XADD", "g:a", "*", "payload", "{}"]);
         server.command(&["SET", "g:b", "no stream"]);
 
-        let queues = stores.each_ref().map(|store| QueueRead { store, most: 10, first_step: 10 });
+        let queues = stores.each_ref().map(|store| QueueRead { store, most: 10 });
         let request = ReadRequest { queues: &queues, consumer: "worker", count: 10, block: None };
         let found = read_new(&mut connection, &request, &StopSignal::default()).expect("a reply");
         let outcomes = Vec::from_iter(found.iter().map(|found| (found.entries.len(), found.has_failed)));
@@ -319,7 +284,8 @@ mod tests {
     fn a_reply_whose_counts_do_not_fit_its_strings_is_refused() {
         let split = |strings: &[&str], field_counts: &[i64]| {
             let packed = strings.iter().flat_map(|it| [&it.len().to_ne_bytes(), it.as_bytes()].concat());
-            split_into_entries(packed.collect(), field_counts).map(|entries| entries.len())
+            let field_counts = Vec::from_iter(field_counts.iter().copied().map(Value::Int));
+            split_into_entries(packed.collect(), &field_counts).map(|entries| entries.len())
         };
         let strings = ["1-0", "payload", "a", "2-0", "payload", "b"];
         assert_eq!(split(&strings, &[1, 1]), Some(2));

@@ -15,7 +15,7 @@ const LONGEST_DELAY: Duration = Duration::from_millis(250);
 const HARMLESS_RUN: Duration = Duration::from_millis(100);
 
 /// The tasks that are expected, and how long those of other queues would keep them waiting.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct ExpectedTasks {
     /// Each queue that has expected a task, and when that is due.
     due: Vec<(usize, Instant)>,

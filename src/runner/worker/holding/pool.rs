@@ -34,6 +34,7 @@ const LONG_WAIT: Duration = Duration::from_millis(125);
 ///
 /// Waking a thread takes longer than running a small task. So a new batch wakes one worker, which wakes the next one if
 /// it finds more entries than it takes.
+#[derive(Default)]
 pub(crate) struct Pool {
     state: Mutex<PoolState>,
     /// There is nothing to choose, so a worker takes the entries of a batch without the lock.
@@ -57,7 +58,7 @@ pub(crate) struct Pool {
     threads: Threads,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct PoolState {
     /// For each queue, the batches with entries that no worker has taken.
     lines: Vec<VecDeque<Arc<SharedBatch>>>,
@@ -88,17 +89,12 @@ pub(crate) struct SharedBatch {
     next: AtomicUsize,
     added: Instant,
     cap: Option<Arc<WorkerCap>>,
+    /// A task without a handler waits an hour for an instance that has one, and is then given up. If that hour is over for one
+    /// of the entries, handing it back would restart the wait, so the whole batch stays.
+    pub(super) can_be_returned: bool,
 }
 
 impl SharedBatch {
-    /// Whether the batch may be handed back.
-    ///
-    /// A task without a handler waits an hour for an instance that has one, and is then given up. `has_waited` marks an
-    /// entry whose hour is over. Handing it back would restart the wait, so its whole batch stays.
-    pub(super) fn can_be_returned(&self) -> bool {
-        (0..self.batch.len()).all(|index| !self.batch.entry(index).has_waited)
-    }
-
     /// How many entries no worker has taken.
     fn left(&self) -> usize {
         self.batch.len().saturating_sub(self.next.load(Ordering::Relaxed))
@@ -148,20 +144,23 @@ impl PoolState {
     /// The first batch of the queue whose turn it is. The last free worker leaves an [expected](ExpectedTasks) task its turn.
     fn next_in_turn(&mut self, busy: u32, now: Instant) -> Option<Arc<SharedBatch>> {
         let is_last_free = self.workers > 1 && busy + 1 >= self.workers;
-        let gives_way =
-            |queue| self.expected.delayed_by(queue, now).any(|other| self.turns.precedes(other, queue));
+        let delayed_by = |queue| self.expected.delayed_by(queue, now).filter(|_| is_last_free);
         let fronts = self.lines.iter().filter_map(VecDeque::front).filter(|shared| !shared.is_capped());
-        let startable = fronts.filter(|shared| !(is_last_free && gives_way(shared.queue))).map(|shared| {
-            Startable { queue: shared.queue, has_waited_long: shared.added + LONG_WAIT <= now }
+        let startable = fronts.map(|shared| Startable {
+            queue: shared.queue,
+            has_waited_long: shared.added + LONG_WAIT <= now,
         });
-        let queue = self.turns.next(startable)?;
-        self.turns.charge(queue);
+        let queue = self.turns.start(startable, delayed_by)?;
         self.lines[queue].front().cloned()
     }
 
-    /// The batches of a queue from which a free worker could take an entry now.
-    fn startable(&self, queue: usize) -> impl Iterator<Item = &Arc<SharedBatch>> {
-        self.lines[queue].iter().filter(|shared| shared.left() > 0 && !shared.is_capped())
+    /// For each queue, how many entries a free worker could take now. Those that cannot be handed back may wait for long, and
+    /// do not count.
+    fn at_hand(&self) -> Vec<usize> {
+        let left = |shared: &Arc<SharedBatch>| {
+            (!shared.is_capped() && shared.can_be_returned).then(|| shared.left())
+        };
+        self.lines.iter().map(|line| line.iter().filter_map(left).sum()).collect()
     }
 }
 
@@ -172,27 +171,9 @@ impl Pool {
             lines: vec![VecDeque::new(); weights.len()],
             expected: ExpectedTasks::new(weights.len()),
             turns: Turns::new(weights, is_strict),
-            target: 0,
-            substitutes: 0,
-            workers: 0,
-            replaced: 0,
-            sleeping: Vec::new(),
-            waking: None,
-            is_closed: false,
+            ..PoolState::default()
         };
-        Self {
-            has_one_queue: state.lines.len() == 1,
-            state: Mutex::new(state),
-            waiting: AtomicUsize::new(0),
-            busy: AtomicU32::new(0),
-            reserved: AtomicU32::new(0),
-            finished: AtomicU64::new(0),
-            room: Wakeup::default(),
-            wake_fetcher_at: AtomicU64::new(0),
-            fetchers_waiting: AtomicU32::new(0),
-            surplus: AtomicU32::new(0),
-            threads: Threads::default(),
-        }
+        Self { has_one_queue: state.lines.len() == 1, state: Mutex::new(state), ..Self::default() }
     }
 
     /// Sets the target number of workers. Each new thread runs a closure from `make_worker`, and surplus workers end after
@@ -318,28 +299,18 @@ impl Pool {
     /// many entries to reserve room. The room stays reserved until the result is dropped.
     pub(crate) fn reserve(&self, fetch_count: impl Fn(i64, u32) -> u32) -> Option<Reservation<'_>> {
         let idle = self.idle();
-        let mut reserved = self.reserved.load(Ordering::SeqCst);
-        loop {
-            let count = fetch_count(idle, reserved);
-            if count == 0 {
-                return None;
-            }
+        let mut count = 0;
+        let add = |reserved: u32| {
+            count = fetch_count(idle, reserved);
+            (count > 0).then_some(reserved + count)
+        };
+        self.reserved.try_update(Ordering::SeqCst, Ordering::SeqCst, add).ok()?;
 
-            let total = reserved.saturating_add(count);
-            if let Err(current) =
-                self.reserved.compare_exchange(reserved, total, Ordering::SeqCst, Ordering::SeqCst)
-            {
-                // Another fetcher has changed the reservations, so the count is decided again.
-                reserved = current;
-                continue;
-            }
-
-            // Another fetcher can use the room that is left.
-            if idle > i64::from(total) {
-                self.wake_fetcher();
-            }
-            return Some(Reservation { pool: self, count: total - reserved });
+        // Another fetcher can use the room that is left.
+        if self.has_unreserved_worker(idle) {
+            self.wake_fetcher();
         }
+        Some(Reservation { pool: self, count })
     }
 
     /// Lets a fetcher sleep until the workers have [finished](Self::finished) `finished_goal` entries since the start.
@@ -350,7 +321,7 @@ impl Pool {
         self.fetchers_waiting.fetch_add(1, Ordering::SeqCst);
 
         // Workers wake only a fetcher that is counted in `fetchers_waiting`. Room that they made earlier has woken nobody.
-        let has_room = self.finished() >= finished_goal || self.has_unreserved_worker();
+        let has_room = self.finished() >= finished_goal || self.has_unreserved_worker(self.idle());
         if !has_room {
             self.room.wait(stop, timeout);
         }
@@ -358,62 +329,35 @@ impl Pool {
     }
 
     /// Whether a worker would stay idle even after all fetches in flight have arrived.
-    fn has_unreserved_worker(&self) -> bool {
-        self.idle() > i64::from(self.reserved.load(Ordering::SeqCst))
+    fn has_unreserved_worker(&self, idle: i64) -> bool {
+        idle > i64::from(self.reserved.load(Ordering::SeqCst))
     }
 
     /// From which queues to fetch, in which order, and how much from each.
     pub(crate) fn plan_fetch(&self, demand: &FetchDemand) -> Vec<Turn> {
         let mut state = self.lock();
-        let count = |queue| state.startable(queue).map(|shared| shared.left()).sum();
-        let at_hand = Vec::from_iter((0..state.lines.len()).map(count));
-        state.turns.plan_fetch(demand, &at_hand)
+        let at_hand = state.at_hand();
+        let expecting = Vec::from_iter(state.expected.queues(Instant::now()));
+        state.turns.plan_fetch(demand, &at_hand, &expecting)
+    }
+
+    /// The queues that are worth reading even into a full pool, since their next task [goes first](Turns::overtaking). With
+    /// weights, a task may start before its turn, so they are only those for whose expected task a worker stays free.
+    pub(crate) fn overtaking_queues(&self, is_strict: bool) -> Option<Vec<usize>> {
+        let state = self.lock();
+        let awaited =
+            Vec::from_iter(state.expected.queues(Instant::now()).filter(|_| !state.sleeping.is_empty()));
+        if !is_strict && awaited.is_empty() {
+            return None;
+        }
+        let mut queues = state.turns.overtaking(&state.at_hand(), state.target as usize)?;
+        queues.retain(|queue| is_strict || awaited.contains(queue));
+        Some(queues)
     }
 
     /// A rate-limited task of this queue is starting, and its limit allows the next after this time.
     pub(crate) fn expect_task(&self, queue: usize, time: Duration) {
-        if !self.has_one_queue {
-            self.lock().expected.next_allowed_in(queue, time, Instant::now());
-        }
-    }
-
-    /// The queues that [expect](ExpectedTasks) a task.
-    pub(crate) fn expecting_queues(&self) -> Vec<usize> {
-        if self.has_one_queue {
-            return Vec::new();
-        }
-        self.lock().expected.queues(Instant::now()).collect()
-    }
-
-    /// The queues for whose expected task a worker stays free. They are worth reading even into a full pool.
-    pub(crate) fn awaited_queues(&self) -> Option<Vec<usize>> {
-        let state = self.lock();
-        let is_awaited =
-            |&queue: &usize| !state.sleeping.is_empty() && state.startable(queue).next().is_none();
-        let queues = Vec::from_iter(state.expected.queues(Instant::now()).filter(is_awaited));
-        (!queues.is_empty()).then_some(queues)
-    }
-
-    /// Under strict priority, the queues that outrank one of the entries that will start next: the first `target` waiting
-    /// ones, one for each worker. They are worth reading even into a full pool. The most urgent is the first.
-    ///
-    /// Batches that are not startable do not count. Nor do those that cannot be handed back, since they may wait for a long
-    /// time. Returns `None` if no batch counts.
-    pub(crate) fn overtaking_queues(&self) -> Option<Vec<usize>> {
-        let state = self.lock();
-        let order = state.turns.order();
-        let mut last_rank = None;
-        let mut entries = 0;
-        'queues: for (rank, &queue) in order.iter().enumerate() {
-            for shared in state.startable(queue).filter(|shared| shared.can_be_returned()) {
-                last_rank = Some(rank);
-                entries += shared.left();
-                if entries >= state.target as usize {
-                    break 'queues;
-                }
-            }
-        }
-        Some(order[..last_rank?].to_vec())
+        self.lock().expected.next_allowed_in(queue, time, Instant::now());
     }
 
     /// Whether an entry of this queue has waited for `time` and still cannot start, because workers are lacking or the
@@ -424,7 +368,7 @@ impl Pool {
             shared.left() > 0
                 && (is_full || shared.is_capped())
                 && shared.added.elapsed() >= time
-                && shared.can_be_returned()
+                && shared.can_be_returned
         };
         self.lock().lines[queue].iter().any(is_stalled)
     }
@@ -442,9 +386,6 @@ impl Pool {
         if state.is_closed {
             return false;
         }
-        if batch.len() == 0 {
-            return true;
-        }
 
         self.waiting.fetch_add(batch.len(), Ordering::SeqCst);
         if let Some(cap) = cap {
@@ -457,9 +398,10 @@ impl Pool {
             next: AtomicUsize::new(0),
             added: Instant::now(),
             cap: cap.cloned(),
+            can_be_returned: (0..batch.len()).all(|index| !batch.entry(index).has_waited),
         };
         state.lines[queue].push_back(Arc::new(shared));
-        Self::wake_worker(state);
+        self.wake_worker(state);
         true
     }
 
@@ -484,10 +426,7 @@ impl Pool {
             line.retain(|shared| !should_remove(shared));
         }
 
-        let mut count = 0;
-        for shared in &batches {
-            count += shared.take_all();
-        }
+        let count = batches.iter().map(|shared| shared.take_all()).sum();
         self.waiting.fetch_sub(count, Ordering::SeqCst);
         self.wake_fetcher();
         batches
@@ -504,9 +443,9 @@ impl Pool {
         self.threads.has_current()
     }
 
-    /// Wakes a sleeping worker, unless one is waking already: that one wakes the next if it finds enough entries.
-    fn wake_worker(mut state: MutexGuard<'_, PoolState>) {
-        if state.waking.is_some() {
+    /// Unlocks the pool. If entries wait, it wakes a sleeping worker, unless one is waking already: each wakes the next.
+    fn wake_worker(&self, mut state: MutexGuard<'_, PoolState>) {
+        if state.waking.is_some() || self.waiting.load(Ordering::SeqCst) == 0 {
             return;
         }
         let Some(worker) = state.sleeping.pop() else { return };
@@ -572,7 +511,10 @@ impl Pool {
         loop {
             state.pop_exhausted_batches();
             if state.is_closed || state.workers > state.wanted_workers() {
-                self.retire_worker(state);
+                state.workers -= 1;
+                self.publish_surplus(&state);
+                // This worker may have been woken for entries that another has to take now.
+                self.wake_worker(state);
                 return None;
             }
             let now = Instant::now();
@@ -587,7 +529,7 @@ impl Pool {
             let Some(index) = shared.take() else { continue };
 
             let taken = self.begin(WorkerRun { shared, started_at: now }, index);
-            self.wake_next_worker(state);
+            self.wake_worker(state);
             return Some(taken);
         }
     }
@@ -602,22 +544,6 @@ impl Pool {
         self.busy.fetch_add(1, Ordering::SeqCst);
         self.waiting.fetch_sub(1, Ordering::SeqCst);
         TakenEntry { busy: BusyWorker { pool: self, cap: shared.cap.clone() }, run, index }
-    }
-
-    /// Unlocks the pool. Each worker wakes the next, for as long as there are entries.
-    fn wake_next_worker(&self, state: MutexGuard<'_, PoolState>) {
-        if self.waiting.load(Ordering::SeqCst) > 0 {
-            Self::wake_worker(state);
-        }
-    }
-
-    /// Removes the calling worker from the count, since it is about to end.
-    fn retire_worker(&self, mut state: MutexGuard<'_, PoolState>) {
-        state.workers -= 1;
-        self.publish_surplus(&state);
-
-        // This worker may have been woken for entries that another worker has to take now.
-        self.wake_next_worker(state);
     }
 
     /// Lets the workers see without the lock whether any of them has to end.
@@ -689,13 +615,7 @@ impl Drop for ReplacedWorker<'_> {
 /// Room for entries that are being fetched.
 pub(crate) struct Reservation<'a> {
     pool: &'a Pool,
-    count: u32,
-}
-
-impl Reservation<'_> {
-    pub(crate) fn count(&self) -> u32 {
-        self.count
-    }
+    pub(crate) count: u32,
 }
 
 impl Drop for Reservation<'_> {

@@ -1,8 +1,9 @@
 //! What a queue's settler tells intake about its backlog.
 
 /// Whether a queue's settler keeps up with its workers, from best to worst.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum SettlerLoad {
+    #[default]
     Normal,
     /// Too many outcomes wait, and the server is storing them.
     CatchingUp,

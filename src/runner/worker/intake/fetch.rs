@@ -5,13 +5,12 @@
 //!
 //! When all queues are empty, a fetcher blocks on them, unless they have [watchers](super::watch).
 
+use std::iter::zip;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::reader::{ReadOutcome, Reader, SHORT_SLEEP};
-use super::rules::{
-    FetchStep, OVERTAKE_EVERY, assisted_batch, blocking_count, blocking_time, may_overtake, next_fetch,
-};
+use super::rules::{FetchStep, OVERTAKE_EVERY, assisted_batch, blocking_count, blocking_time, next_fetch};
 use super::throughput::Throughput;
 use crate::base::Instant;
 use crate::runner::model::{FetchDemand, Turn};
@@ -35,9 +34,8 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut
             continue;
         };
 
-        let count = reservation.count();
+        let count = reservation.count;
         match fetcher.next_step(count) {
-            FetchStep::Sleep => fetcher.sleep(),
             FetchStep::Block(empty) => fetcher.wait_for_entries(&empty, count),
             FetchStep::Turns(order) => {
                 if Some(count) == fetcher.assisted_batch() {
@@ -58,10 +56,10 @@ pub(crate) fn assist(instance: &Instance, consumer: &str, shared_connection: &mu
     while fetchers.assistant.wait(stopping, Duration::MAX) {
         while !stopping.is_set()
             && let Some(reservation) = fetcher.reserve()
-            && Some(reservation.count()) == fetcher.assisted_batch()
-            && let FetchStep::Turns(order) = fetcher.next_step(reservation.count())
+            && Some(reservation.count) == fetcher.assisted_batch()
+            && let FetchStep::Turns(order) = fetcher.next_step(reservation.count)
         {
-            fetcher.take_turns(&order, reservation.count());
+            fetcher.take_turns(&order, reservation.count);
         }
     }
 }
@@ -95,27 +93,39 @@ impl<'a> Fetcher<'a> {
         })
     }
 
-    /// The size of a full fetch, if two may be in flight. They can overtake each other, which a single worker would show.
+    /// The size of a full fetch, if two may be in flight.
     fn assisted_batch(&self) -> Option<u32> {
         let Instance { pool, fetchers, .. } = self.instance;
-        assisted_batch(fetchers.round_trip()).filter(|_| self.instance.has_assistant() && pool.threads() > 1)
+        assisted_batch(fetchers.round_trip(), pool.threads()).filter(|_| self.instance.has_assistant())
     }
 
     /// Plans a fetch of up to `count` entries.
     fn next_step(&mut self, count: u32) -> FetchStep {
-        let pool = &self.instance.pool;
-        let mut demand = self.usable_queues();
-        // With very short tasks, a turn covers a few milliseconds of work. Even a light queue then fills its read.
-        demand.longest_turn = u32::try_from(self.throughput.least_room()).unwrap_or(u32::MAX).max(count);
-        demand.most_held = self.throughput.ahead().saturating_add(pool.threads() as u64);
+        let Instance { pool, store, .. } = self.instance;
+        let (ready, empty) = self.usable_queues();
+        let demand = FetchDemand {
+            ready,
+            empty,
+            // With very short tasks, a turn covers a few milliseconds of work. Even a light queue then fills its read.
+            longest_turn: u32::try_from(self.throughput.least_room()).unwrap_or(u32::MAX).max(count),
+            most_held: self.throughput.ahead().saturating_add(pool.threads() as u64),
+        };
 
         let plan = pool.plan_fetch(&demand);
-        if !self.instance.store.reads_queues_together() {
-            let is_short =
-                |turn: &&Turn| turn.most < demand.longest_turn && demand.ready.contains(&turn.queue);
-            self.short_reads = plan.iter().filter(is_short).count() as u32;
+        if !store.reads_queues_together() {
+            self.short_reads = plan.iter().filter(|turn| turn.most < demand.longest_turn).count() as u32;
         }
         next_fetch(plan, &demand.ready, |index| self.reader.since_read(index))
+    }
+
+    /// The queues that may be read now: those that probably have entries, and the empty ones, unless they have watchers.
+    fn usable_queues(&mut self) -> (Vec<usize>, Vec<usize>) {
+        let (queues, has_watchers) = (&self.instance.queues, self.instance.has_watchers());
+        let (mut ready, mut empty): (Vec<_>, Vec<_>) =
+            (0..queues.len()).partition(|&index| queues[index].intake.is_ready());
+        ready.retain(|&index| self.reader.is_usable(index));
+        empty.retain(|&index| !has_watchers && self.reader.is_usable(index));
+        (ready, empty)
     }
 
     /// Takes up to `count` entries from these queues, in their order. Entries that were handed back are older than a queue's new
@@ -123,12 +133,9 @@ impl<'a> Fetcher<'a> {
     fn take_turns(&mut self, mut order: &[Turn], mut count: u32) {
         while let Some(&first) = order.first() {
             let intake = &self.instance.queues[first.queue].intake;
-            if intake.is_settler_busy() {
-                // Tasks of lower queues would still occupy the workers when the settler has caught up.
-                return self.sleep();
-            }
-            if intake.has_returned() && intake.is_returning() {
-                // The reclaimer is still handing entries back, and a read of new ones would overtake them.
+            // Tasks of lower queues would still occupy the workers when the settler has caught up. And a read of new entries
+            // would overtake those that the reclaimer is still handing back.
+            if intake.is_settler_busy() || (intake.has_returned() && intake.is_returning()) {
                 return self.sleep();
             }
             if intake.has_returned() {
@@ -137,10 +144,8 @@ impl<'a> Fetcher<'a> {
 
             let (together, rest) = order.split_at(self.readable_together(order));
             let outcomes = self.read(together, count, None);
-            let received: usize = outcomes.iter().map(|outcome| outcome.count).sum();
-            count = count.saturating_sub(received as u32);
-            let emptied = outcomes.iter().filter(|outcome| outcome.is_emptied).count();
-            if count == 0 || emptied < together.len() {
+            count = count.saturating_sub(outcomes.iter().map(|outcome| outcome.count).sum());
+            if count == 0 || outcomes.iter().filter(|outcome| outcome.is_emptied).count() < together.len() {
                 return;
             }
             order = rest;
@@ -171,31 +176,11 @@ impl<'a> Fetcher<'a> {
         self.instance.fetchers.wakeup.wait(&self.instance.stopping, SHORT_SLEEP);
     }
 
-    /// Sorts the queues that may be read now by whether they probably have entries. Leaves out those that a watcher reads.
-    fn usable_queues(&mut self) -> FetchDemand {
-        let mut usable =
-            FetchDemand { expecting: self.instance.pool.expecting_queues(), ..FetchDemand::default() };
-        let has_watchers = self.instance.has_watchers();
-        for (index, queue) in self.instance.queues.iter().enumerate() {
-            let intake = &queue.intake;
-            // A queue is not read while its settler is busy, so it may have entries by now.
-            let is_ready = !intake.is_empty() || intake.has_returned() || intake.is_settler_busy();
-            let is_watched = !is_ready && has_watchers;
-            if is_watched || !self.reader.is_usable(index) {
-                continue;
-            }
-
-            if is_ready {
-                usable.ready.push(index);
-            } else {
-                usable.empty.push(index);
-            }
-        }
-        usable
-    }
-
     /// Blocks on these empty queues for a limited time, and gives what arrives to the workers.
     fn wait_for_entries(&mut self, empty: &[Turn], room: u32) {
+        if empty.is_empty() {
+            return self.sleep();
+        }
         let leaves_queue_out = empty.len() < self.instance.queues.len();
         let block = blocking_time(self.instance.settings.block, leaves_queue_out);
         let blocked = &self.instance.fetchers.blocked;
@@ -204,48 +189,29 @@ impl<'a> Fetcher<'a> {
         blocked.fetch_sub(1, Ordering::SeqCst);
     }
 
-    /// Under strict priority, fetches into a full pool from the queues that outrank those waiting there. The workers may be
-    /// slower than expected, and urgent tasks must not wait behind prefetched ones. With weights, it reads those for which a
-    /// worker stays free.
-    ///
-    /// Returns how long the caller may wait for room before it calls again: `Duration::MAX` if nothing can be
-    /// overtaken.
+    /// Fetches into a full pool from the queues that outrank those waiting there, since the workers may be slower than expected.
+    /// Returns how long the caller may wait for room before it calls again.
     fn overtake_prefetched(&mut self) -> Duration {
         let Instance { pool, queues, settings, .. } = self.instance;
-        let overtaking = if settings.is_strict { pool.overtaking_queues() } else { pool.awaited_queues() };
-        let Some(overtaking) = overtaking else { return Duration::MAX };
+        let Some(mut overtaking) = pool.overtaking_queues(settings.is_strict) else { return Duration::MAX };
 
-        let mut order = Vec::new();
-        for index in overtaking {
-            let intake = &queues[index].intake;
-            let is_watched = self.instance.has_watchers() && intake.is_empty();
-            if is_watched || !self.reader.is_usable(index) {
-                continue;
-            }
-
-            // Later queues wait too, since they are read only once this one has proved empty.
-            if intake.is_settler_busy() || !may_overtake(self.reader.since_read(index), intake.has_returned())
-            {
-                break;
-            }
-            order.push(Turn { queue: index, most: u32::MAX });
-        }
+        let (ready, empty) = self.usable_queues();
+        overtaking.retain(|index| ready.contains(index) || empty.contains(index));
+        // Returned entries must go before new ones. Later queues wait too, since they are read only once this one has proved empty.
+        let is_due = |&index: &usize| {
+            self.reader.since_read(index) >= OVERTAKE_EVERY && !queues[index].intake.has_returned()
+        };
+        let order = overtaking.into_iter().take_while(is_due).map(|queue| Turn { queue, most: u32::MAX });
         // Together, the fetchers ask for one entry for each worker.
-        self.take_turns(&order, pool.target().div_ceil(settings.fetchers()));
+        self.take_turns(&Vec::from_iter(order), pool.target().div_ceil(settings.fetchers()));
         OVERTAKE_EVERY
     }
 
     /// Reads new entries, and notes which queues are empty now.
     fn read(&mut self, turns: &[Turn], count: u32, block: Option<Duration>) -> Vec<ReadOutcome> {
         let outcomes = self.reader.read(turns, count, block);
-        for &ReadOutcome { index, is_emptied, .. } in &outcomes {
-            let intake = &self.instance.queues[index].intake;
-            if is_emptied {
-                intake.set_empty();
-                intake.watcher.wake();
-            } else {
-                intake.request_fetch();
-            }
+        for (turn, outcome) in zip(turns, &outcomes) {
+            self.instance.queues[turn.queue].intake.set_empty(outcome.is_emptied);
         }
         outcomes
     }

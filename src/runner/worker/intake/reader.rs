@@ -3,6 +3,7 @@
 //! A queue is *usable* if it may be read now. An *interruption* is a replaced connection or a lost reply, after which a recovery
 //! is due.
 
+use std::iter::zip;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +12,7 @@ use crate::base::{Instant, log};
 use crate::redis::{CallError, Outcome};
 use crate::runner::backoff::ChoreTimer;
 use crate::runner::error::Error;
-use crate::runner::model::{Entry, Turn};
+use crate::runner::model::Turn;
 use crate::runner::shared::fetched::Confirmation;
 use crate::runner::store::{
     BoundedConnection, ClaimRoom, NewEntries, Preparation, QueueRead, ReadRequest, may_lack_group,
@@ -25,9 +26,6 @@ use crate::runner::worker::running::expiry::expiring_ids;
 
 /// How soon a sleeping thread notices that a queue was resumed or may be tried again.
 pub(super) const SHORT_SLEEP: Duration = Duration::from_millis(50);
-/// The earlier entries of an empty queue say nothing about the size of its next ones. Asking for two shows at once that a single
-/// entry is the last.
-const FIRST_STEP_IF_EMPTY: u32 = 2;
 
 /// The connection of a fetcher, its assistant or a watcher, and what it knows of its queues. Its methods name a queue by its index among those.
 pub(super) struct Reader<'a> {
@@ -54,17 +52,8 @@ struct ReadSource<'a> {
 
 /// What a read has found in one queue.
 pub(super) struct ReadOutcome {
-    pub(super) index: usize,
-    pub(super) count: usize,
+    pub(super) count: u32,
     pub(super) is_emptied: bool,
-}
-
-/// Entries that have arrived, and are not in the pool yet.
-struct ArrivedEntries<'a> {
-    index: usize,
-    queue: &'a QueueState,
-    found: NewEntries,
-    confirmation: Confirmation,
 }
 
 impl<'a> Reader<'a> {
@@ -127,7 +116,7 @@ impl<'a> Reader<'a> {
     pub(super) fn claim_returned(&mut self, index: usize, count: u32) {
         let ReadSource { queue, claimer, .. } = &mut self.sources[index];
         // New entries may wait behind the returned ones, so the queue no longer counts as empty.
-        queue.intake.request_fetch();
+        queue.intake.set_empty(false);
 
         let room = ClaimRoom {
             // Another fetcher may have filled the cap since `is_usable` checked it. One entry is claimed anyway, and waits in the pool.
@@ -144,163 +133,72 @@ impl<'a> Reader<'a> {
 
     /// Reads new entries from these queues, and gives them to the workers. [`ReadRequest`] explains `count` and `block`.
     ///
-    /// Returns an outcome for each queue that the read has reached. After an error there is none; errors are handled here.
+    /// Returns an outcome for each queue that the read has reached, in their order. Errors are handled here, and give none.
     pub(super) fn read(&mut self, turns: &[Turn], count: u32, block: Option<Duration>) -> Vec<ReadOutcome> {
-        let indices = &Vec::from_iter(turns.iter().map(|turn| turn.queue))[..];
-        let mut queues = Vec::with_capacity(indices.len());
+        let queues = Vec::from_iter(turns.iter().map(|turn| self.sources[turn.queue].queue));
+        let mut reads = Vec::with_capacity(turns.len());
         let mut all_fitting = 0;
-        for turn in turns {
-            let queue = self.sources[turn.queue].queue;
+        for (turn, queue) in zip(turns, &queues) {
             // A count of 0 would read all entries.
             let most = queue.room_for(count.min(turn.most)).max(1);
-            let fitting = queue.intake.fetch_sizes().next();
-            let first_step = if queue.intake.is_empty() { FIRST_STEP_IF_EMPTY } else { fitting };
-            queues.push(QueueRead { store: &queue.store, most, first_step });
-            all_fitting += most.min(fitting);
+            reads.push(QueueRead { store: &queue.store, most });
+            all_fitting += most.min(queue.intake.fetch_sizes().next());
         }
-        let count = count.min(all_fitting);
-        let consumer = Arc::clone(&self.consumer);
 
-        match self
-            .request_entries(indices, &ReadRequest { queues: &queues, consumer: &consumer, count, block })
-        {
-            Ok(arrivals) => self.accept(arrivals),
-            Err(error) => {
-                match indices {
-                    _ if may_lack_group(&error) => self.groups_missed(indices),
-                    &[index] => self.read_failed(index, count, error),
-                    _ => self.joint_read_failed(indices, count, &error),
-                }
-                Vec::new()
+        let request =
+            ReadRequest { queues: &reads, consumer: &self.consumer, count: count.min(all_fitting), block };
+        match request_entries(self.instance, &mut self.connection, &queues, &request) {
+            Ok(arrivals) => return self.accept(turns, arrivals),
+            Err(error) if may_lack_group(&error) => {
+                queues.iter().for_each(|queue| queue.intake.group_missed());
             }
+            Err(error) => self.read_failed(turns, request.count, error),
         }
-    }
-
-    /// Asks the server for new entries. If a connection was interrupted, it first [recovers](recover) the entries whose
-    /// delivery may have been lost.
-    ///
-    /// Returns nothing if a stop or another interruption has come first.
-    fn request_entries(
-        &mut self,
-        indices: &[usize],
-        request: &ReadRequest<'_>,
-    ) -> Result<Vec<ArrivedEntries<'a>>, CallError> {
-        let Self { instance, connection, sources, .. } = self;
-        let first = request.queues[0].store;
-        let interruptions = first.interruptions();
-
-        let queues = indices.iter().map(|&index| sources[index].queue);
-        let unready = Vec::from_iter(
-            queues.filter(|queue| is_recovery_due(queue) || instance.must_identify_server(queue)),
-        );
-        // While this thread sees to the first, the reclaimers do the same for the others.
-        unready.iter().skip(1).for_each(|queue| queue.intake.wake_reclaimer());
-        for queue in unready {
-            recover(instance, queue, connection)?;
-            instance.identify_server(queue, connection)?;
-        }
-        // A stop would otherwise have to wait for this call.
-        if instance.stopping.is_set() {
-            return Ok(Vec::new());
-        }
-
-        let result: Result<_, CallError> =
-            on_one_server(connection, &first.keys.stream, |connection, generation| {
-                // After another interruption the recovery has to run again first, since a new primary may deliver
-                // the same ids.
-                if first.interruptions() != interruptions {
-                    return Ok(Vec::new());
-                }
-
-                let confirmations = Vec::from_iter(
-                    indices.iter().map(|&index| sources[index].queue.confirmation(generation)),
-                );
-                let began = Instant::now();
-                let found = read_new(connection, request, &instance.stopping)?;
-                instance.fetchers.read_took(began.elapsed());
-
-                let arrival = |((found, confirmation), &index): (_, &usize)| ArrivedEntries {
-                    index,
-                    queue: sources[index].queue,
-                    found,
-                    confirmation,
-                };
-                Ok(Vec::from_iter(found.into_iter().zip(confirmations).zip(indices).map(arrival)))
-            });
-
-        // The server may have delivered entries that never arrived. The next recovery hands them back.
-        if result.as_ref().is_err_and(|error| error.outcome() == Outcome::Unknown) {
-            instance.store.changes().count_interruption();
-        }
-        result
+        Vec::new()
     }
 
     /// Adds the entries of a successful read to the pool, and updates each queue's backoff and fetch size.
-    fn accept(&mut self, mut arrivals: Vec<ArrivedEntries<'_>>) -> Vec<ReadOutcome> {
-        let now = Instant::now();
-        let mut outcomes = Vec::new();
-        for &ArrivedEntries { index, queue, ref found, .. } in &arrivals {
-            let source = &mut self.sources[index];
-            source.has_failed = found.has_failed;
-            if !found.has_failed {
-                source.read_at = now;
-                source.retry.succeeded(now);
-                queue.intake.fetch_succeeded();
-            }
-
-            let count = found.entries.len();
-            queue.intake.fetch_sizes().record(count, found.entries.iter().map(Entry::size).sum());
-            outcomes.push(ReadOutcome { index, count, is_emptied: found.is_emptied });
-        }
-
-        arrivals.retain(|arrival| !arrival.found.entries.is_empty());
-        let preparations =
-            Vec::from_iter(arrivals.iter().map(|ArrivedEntries { queue, found, .. }| Preparation {
-                store: &queue.store,
-                expiring: expiring_ids(&found.entries),
-                needs_cancellations: found.entries.iter().any(|entry| entry.tag().batch.is_some()),
-            }));
+    fn accept(&mut self, turns: &[Turn], arrivals: Vec<(NewEntries, Confirmation)>) -> Vec<ReadOutcome> {
+        let preparations = Vec::from_iter(zip(turns, &arrivals).map(|(turn, (found, _))| Preparation {
+            store: &self.sources[turn.queue].queue.store,
+            expiring: expiring_ids(&found.entries),
+            needs_cancellations: found.entries.iter().any(|entry| entry.tag().batch.is_some()),
+        }));
         let cancelled = prepare_fetched(&mut self.connection, &self.consumer, &preparations);
 
-        for (ArrivedEntries { queue, found, confirmation, .. }, cancelled) in
-            arrivals.into_iter().zip(cancelled)
-        {
-            let delivery = Delivery { entries: found.entries, confirmation };
-            hold(self.instance, queue, &self.consumer, delivery, &cancelled);
+        let now = Instant::now();
+        let mut outcomes = Vec::new();
+        for ((turn, (found, confirmation)), cancelled) in zip(turns, arrivals).zip(cancelled) {
+            let NewEntries { entries, is_emptied, has_failed } = found;
+            let source = &mut self.sources[turn.queue];
+            source.has_failed = has_failed;
+            if !has_failed {
+                source.read_at = now;
+                source.retry.succeeded(now);
+                source.queue.intake.fetch_succeeded(&entries);
+            }
+            outcomes.push(ReadOutcome { count: entries.len() as u32, is_emptied });
+            hold(self.instance, source.queue, &self.consumer, Delivery { entries, confirmation }, &cancelled);
         }
         outcomes
     }
 
-    /// Handles a read that may have failed because one of these queues has no consumer group.
-    fn groups_missed(&self, indices: &[usize]) {
-        for &index in indices {
-            self.sources[index].queue.intake.group_missed();
-        }
-    }
-
-    /// Reports a failed read of `count` entries from one queue, and backs off.
-    fn read_failed(&mut self, index: usize, count: u32, error: CallError) {
-        let queue = self.sources[index].queue;
-        // The reply may have been too large to arrive in time.
-        if error.outcome() == Outcome::Unknown {
-            queue.intake.fetch_sizes().failed(count);
-        }
-        queue.intake.fetch_failed();
-        self.back_off(index, queue.intake.fetch_error(error));
-    }
-
-    /// Handles a failed read from several queues. Each is read by itself next, which shows whose error it is, so this only logs
-    /// it and pauses briefly.
-    fn joint_read_failed(&mut self, indices: &[usize], count: u32, error: &CallError) {
-        log::debug!("could not fetch from several queues: {error}");
-        for &index in indices {
-            let ReadSource { queue, has_failed, .. } = &mut self.sources[index];
+    /// Handles a failed read of `count` entries. If it had several queues, each is read alone next, which shows whose error it is.
+    fn read_failed(&mut self, turns: &[Turn], count: u32, error: CallError) {
+        for turn in turns {
+            let ReadSource { queue, has_failed, .. } = &mut self.sources[turn.queue];
             *has_failed = true;
-            queue.intake.request_fetch();
+            // The reply may have been too large to arrive in time.
             if error.outcome() == Outcome::Unknown {
                 queue.intake.fetch_sizes().failed(count);
             }
+            if turns.len() == 1 {
+                let error = queue.intake.fetch_failed(error);
+                return self.back_off(turn.queue, error);
+            }
+            queue.intake.set_empty(false);
         }
+        log::debug!("could not fetch from several queues: {error}");
         self.instance.stopping.wait(SHORT_SLEEP);
     }
 
@@ -309,13 +207,52 @@ impl<'a> Reader<'a> {
         let ReadSource { queue, retry, has_failed, .. } = &mut self.sources[index];
         retry.failed(Instant::now());
         *has_failed = true;
-        if self.instance.has_watchers() {
-            // Its node may hang, and only its watcher can afford to wait for that.
-            queue.intake.set_empty();
-        } else {
-            // Fetchers block on all empty queues together, and this one would make that read fail for all.
-            queue.intake.request_fetch();
-        }
+        // Its node may hang, and only a watcher can afford to wait for that. Without watchers, fetchers block on all empty queues
+        // together, and this one would make that read fail for all.
+        queue.intake.set_empty(self.instance.has_watchers());
         self.instance.report_unless(&self.instance.stopping, error);
     }
+}
+
+/// Asks the server for new entries. If a connection was interrupted, it first [recovers](recover) the entries whose delivery may
+/// have been lost.
+///
+/// Returns nothing if a stop or another interruption has come first.
+fn request_entries(
+    instance: &Instance,
+    connection: &mut BoundedConnection,
+    queues: &[&QueueState],
+    request: &ReadRequest<'_>,
+) -> Result<Vec<(NewEntries, Confirmation)>, CallError> {
+    let first = &queues[0].store;
+    let interruptions = first.interruptions();
+
+    let is_unready = |queue: &&&QueueState| is_recovery_due(queue) || instance.must_identify_server(queue);
+    let unready = Vec::from_iter(queues.iter().filter(is_unready));
+    // While this thread sees to the first, the reclaimers do the same for the others.
+    unready.iter().skip(1).for_each(|queue| queue.intake.wake_reclaimer());
+    for queue in unready {
+        recover(instance, queue, connection)?;
+        instance.identify_server(queue, connection)?;
+    }
+
+    on_one_server(connection, &first.keys.stream, |connection, generation| {
+        // A stop would have to wait for this call. After another interruption the recovery has to run again first, since a new
+        // primary may deliver the same ids.
+        if instance.stopping.is_set() || first.interruptions() != interruptions {
+            return Ok(Vec::new());
+        }
+
+        let confirmations = Vec::from_iter(queues.iter().map(|queue| queue.confirmation(generation)));
+        let began = Instant::now();
+        let found = read_new(connection, request, &instance.stopping)?;
+        instance.fetchers.read_took(began.elapsed());
+        Ok(zip(found, confirmations).collect())
+    })
+    .inspect_err(|error: &CallError| {
+        // The server may have delivered entries that never arrived. The next recovery hands them back.
+        if error.outcome() == Outcome::Unknown {
+            instance.store.changes().count_interruption();
+        }
+    })
 }

@@ -28,9 +28,7 @@ pub(super) const STALL: Duration = Duration::from_millis(500);
 /// What a fetcher does when the pool has room.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FetchStep {
-    /// It may read no queue.
-    Sleep,
-    /// It waits for an entry in any of these empty queues.
+    /// It waits for an entry in any of these empty queues. If there are none, it sleeps.
     Block(Vec<Turn>),
     /// It reads these queues in this order, until it has enough entries.
     Turns(Vec<Turn>),
@@ -44,7 +42,7 @@ pub(super) fn next_fetch(
     since_read: impl Fn(usize) -> Duration,
 ) -> FetchStep {
     if ready.is_empty() {
-        return if plan.is_empty() { FetchStep::Sleep } else { FetchStep::Block(plan) };
+        return FetchStep::Block(plan);
     }
 
     // A queue that was empty may have entries by now. Those that would go first are checked together, but not in every fetch.
@@ -59,15 +57,11 @@ pub(super) fn next_fetch(
 /// How many entries each of two fetches in flight asks for. A light queue's task waits for the fetch that brings it, and this
 /// many take the server about as long as the network does.
 ///
-/// `None` if the server is near enough for a single small fetch, or so far away that the two would exceed a large one.
-pub(super) fn assisted_batch(round_trip: Duration) -> Option<u32> {
+/// `None` if the server is near enough for a single small fetch, or so far away that the two would exceed a large one. They
+/// can also overtake each other, which a single worker would show.
+pub(super) fn assisted_batch(round_trip: Duration, workers: usize) -> Option<u32> {
     let count = u32::try_from(round_trip.as_micros() / 5).ok()?.max(2 * MAX_PLAIN_READ);
-    (round_trip >= FAR_ROUND_TRIP && count <= FAR_BATCH / 2).then_some(count)
-}
-
-/// Whether a fetcher without room may read an urgent queue now. Its returned entries must go before any new ones.
-pub(super) fn may_overtake(since_read: Duration, has_returned: bool) -> bool {
-    since_read >= OVERTAKE_EVERY && !has_returned
+    (round_trip >= FAR_ROUND_TRIP && count <= FAR_BATCH / 2 && workers > 1).then_some(count)
 }
 
 /// How many entries a blocking read of this many queues asks for, if the pool has this much room.

@@ -4,14 +4,15 @@
 //! pending ones. The *gate* holds the reasons for which the queue takes in nothing. A task is *refused* if an instance
 //! could not read its payload. A method that is named after an event records that the event has happened.
 
+use std::mem;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use super::gate::{ClosedBy, Gate};
 use crate::base::{locked, log};
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
+use crate::runner::model::Entry;
 use crate::runner::shared::callbacks::CallbackQueue;
 use crate::runner::shared::wakeups::{Wakeup, Wakeups};
 use crate::runner::store::{BatchSizer, BoundedConnection, QueueStore, Topic};
@@ -49,7 +50,9 @@ impl Fetchers {
 /// Whether one queue may be read, and what it probably has.
 pub(crate) struct QueueIntake {
     store: Arc<QueueStore>,
-    gate: Gate,
+    gate: Mutex<Gate>,
+    /// An operator has paused the queue. Workers check this for each task, so it is outside the gate's lock.
+    is_paused: AtomicBool,
     /// A read would probably find no new entries.
     is_empty: AtomicBool,
     /// There may be entries that were handed back. They are older than new ones, and so run first.
@@ -66,13 +69,28 @@ pub(crate) struct QueueIntake {
     pub(super) watcher: Wakeup,
 }
 
+/// Why a queue takes in no entries, apart from a pause. Several reasons can apply at once.
+#[derive(Default)]
+struct Gate {
+    settler: SettlerLoad,
+    /// The server has been asked whether the queue is paused.
+    has_read_pause: bool,
+    /// Acknowledging has been checked since the start or the last error. If it fails, every task would run twice.
+    can_acknowledge: bool,
+    /// A read has not found the consumer group.
+    lacks_group: bool,
+    /// Entries are on their way back to the server, and a fetch would overtake them.
+    is_returning: bool,
+}
+
 /// What the other parts report and ask.
 impl QueueIntake {
     /// `batch` is the most entries that one fetch asks for.
     pub(crate) fn new(store: Arc<QueueStore>, wakeups: Wakeups, batch: u32) -> Self {
         Self {
             store,
-            gate: Gate::new(),
+            gate: Mutex::default(),
+            is_paused: AtomicBool::new(false),
             is_empty: AtomicBool::new(false),
             has_returned: AtomicBool::new(false),
             expects_refusals: AtomicBool::new(false),
@@ -85,12 +103,15 @@ impl QueueIntake {
     }
 
     pub(crate) fn is_paused(&self) -> bool {
-        self.gate.is(ClosedBy::Pause)
+        self.is_paused.load(Ordering::SeqCst)
     }
 
     /// Records whether the server shows the queue as paused. A change is logged, and wakes the reclaimer.
     pub(crate) fn pause_read(&self, is_paused: bool) {
-        let has_changed = self.gate.set_pause(is_paused);
+        let mut gate = self.gate();
+        gate.has_read_pause = true;
+        let has_changed = self.is_paused.swap(is_paused, Ordering::SeqCst) != is_paused;
+        drop(gate);
         if has_changed {
             self.log_pause();
             // A pause makes the reclaimer hand back the waiting entries. After a resume they are claimed first.
@@ -101,13 +122,12 @@ impl QueueIntake {
 
     /// Stops intake until a check shows that acknowledging works again.
     pub(crate) fn acknowledgement_failed(&self) {
-        self.gate.set(ClosedBy::UncheckedAcknowledgement, true);
+        self.gate().can_acknowledge = false;
     }
 
     /// The settler has counted the outcomes that wait to be stored. Intake stops while there are too many.
     pub(crate) fn unsettled_counted(&self, load: SettlerLoad, fetchers: &Fetchers) {
-        let has_changed = self.gate.set(ClosedBy::BusySettler, load != SettlerLoad::Normal);
-        self.gate.set(ClosedBy::StuckSettler, load == SettlerLoad::Stuck);
+        let has_changed = mem::replace(&mut self.gate().settler, load) != load;
         if has_changed && load == SettlerLoad::Normal {
             fetchers.wakeup.wake();
             self.wake_reclaimer();
@@ -140,19 +160,25 @@ impl QueueIntake {
         self.keeps_priority() && !self.is_settler_busy()
     }
 
-    /// Whether lower queues wait for this one under strict priority.
+    /// Whether lower queues wait for this one under strict priority. A pause and a stuck settler can last, whereas this
+    /// instance's own calls clear the other reasons.
     pub(super) fn keeps_priority(&self) -> bool {
-        !self.gate.is_closed_from_outside()
+        !self.is_paused() && self.gate().settler != SettlerLoad::Stuck
     }
 
     /// Whether too many outcomes wait to be stored.
     pub(super) fn is_settler_busy(&self) -> bool {
-        self.gate.is(ClosedBy::BusySettler)
+        self.gate().settler != SettlerLoad::Normal
     }
 
     /// Whether a read would probably find no new entries.
     pub(super) fn is_empty(&self) -> bool {
         self.is_empty.load(Ordering::Relaxed)
+    }
+
+    /// Whether it probably has entries of any kind. It is not read while its settler is busy, so it may have some by then.
+    pub(super) fn is_ready(&self) -> bool {
+        !self.is_empty() || self.has_returned() || self.is_settler_busy()
     }
 
     /// Whether entries that were handed back may be waiting on the server.
@@ -162,7 +188,7 @@ impl QueueIntake {
 
     /// Whether the reclaimer is handing entries back right now.
     pub(super) fn is_returning(&self) -> bool {
-        self.gate.is(ClosedBy::ReturnInFlight)
+        self.gate().is_returning
     }
 
     /// Locks the estimate of how many entries fit into one reply, which the fetchers share.
@@ -170,31 +196,31 @@ impl QueueIntake {
         locked(&self.fetch_sizes)
     }
 
-    /// A fetch has succeeded, which also proves that the consumer group exists.
-    pub(super) fn fetch_succeeded(&self) {
+    /// A fetch has brought these entries, which also proves that the consumer group exists.
+    pub(super) fn fetch_succeeded(&self, entries: &[Entry]) {
         self.has_group.store(true, Ordering::Release);
+        self.fetch_sizes().record(entries.len(), entries.iter().map(Entry::size).sum());
     }
 
     /// Requires a check that acknowledging works before the next fetch, since whatever broke this fetch may break that
-    /// too.
-    pub(super) fn fetch_failed(&self) {
-        self.gate.set(ClosedBy::UncheckedAcknowledgement, true);
+    /// too. Returns the error to report.
+    pub(super) fn fetch_failed(&self, error: CallError) -> Error {
+        self.gate().can_acknowledge = false;
+        Error::call(format!("fetch from the stream {:?}", self.store.keys.stream), error)
     }
 
     /// Requires that the consumer group is created before the next fetch. The reclaimer may get to that first.
     pub(super) fn group_missed(&self) {
-        self.gate.set(ClosedBy::MissingGroup, true);
+        self.gate().lacks_group = true;
         self.wake_reclaimer();
     }
 
-    /// Makes a fetcher read the queue in its next turn, even if it was empty.
-    pub(super) fn request_fetch(&self) {
-        self.is_empty.store(false, Ordering::Relaxed);
-    }
-
-    /// Counts the queue as empty. If it has a watcher, only that reads it from now on.
-    pub(super) fn set_empty(&self) {
-        self.is_empty.store(true, Ordering::Relaxed);
+    /// An empty queue is left to its watcher, if it has one. Any other is read in its turn.
+    pub(super) fn set_empty(&self, is_empty: bool) {
+        self.is_empty.store(is_empty, Ordering::Relaxed);
+        if is_empty {
+            self.watcher.wake();
+        }
     }
 
     /// A claim has told whether it left any returned entries on the server.
@@ -209,13 +235,13 @@ impl QueueIntake {
 
     /// Entries are about to be handed back. The fetchers wait for that, and then claim them before any new ones.
     pub(super) fn return_began(&self) {
-        self.gate.set(ClosedBy::ReturnInFlight, true);
+        self.gate().is_returning = true;
         self.has_returned.store(true, Ordering::Relaxed);
     }
 
     /// Lets the fetchers go on, if they had to wait for entries to be handed back.
     pub(super) fn return_ended(&self, fetchers: &Fetchers) {
-        let was_in_flight = self.gate.set(ClosedBy::ReturnInFlight, false);
+        let was_in_flight = mem::take(&mut self.gate().is_returning);
         if was_in_flight {
             fetchers.wakeup.wake();
         }
@@ -243,6 +269,10 @@ impl QueueIntake {
         }
     }
 
+    fn gate(&self) -> MutexGuard<'_, Gate> {
+        locked(&self.gate)
+    }
+
     fn log_pause(&self) {
         let store = &self.store;
         let state = if self.is_paused() { "paused" } else { "resumed" };
@@ -263,16 +293,15 @@ impl QueueIntake {
         shared: &mut BoundedConnection,
         callbacks: &CallbackQueue,
     ) -> Result<(), Error> {
-        if self.gate.is(ClosedBy::MissingGroup) {
+        if self.gate().lacks_group {
             self.create_group(shared, callbacks)?;
         }
-        if self.gate.is(ClosedBy::UncheckedAcknowledgement) {
+        if !self.gate().can_acknowledge {
             let checked = self.store.session(shared).endings().check_acknowledge();
-            checked.map_err(|error| self.fetch_error(error))?;
-            self.gate.set(ClosedBy::UncheckedAcknowledgement, false);
+            checked.map_err(|error| self.fetch_failed(error))?;
+            self.gate().can_acknowledge = true;
         }
-
-        if self.gate.is(ClosedBy::UnreadPause) {
+        if !self.gate().has_read_pause {
             self.read_first_pause(shared)?;
         }
         Ok(())
@@ -286,11 +315,18 @@ impl QueueIntake {
             result => result?,
         };
 
-        let has_changed = self.gate.set_pause_if_unread(is_paused);
-        if has_changed {
+        self.first_pause_read(is_paused);
+        Ok(())
+    }
+
+    /// Records the answer, unless another thread has already done so: that one's may be newer.
+    fn first_pause_read(&self, is_paused: bool) {
+        let mut gate = self.gate();
+        if !mem::replace(&mut gate.has_read_pause, true) && is_paused {
+            self.is_paused.store(true, Ordering::SeqCst);
+            drop(gate);
             self.log_pause();
         }
-        Ok(())
     }
 
     /// Creates the stream and the consumer group, if they do not exist. If this instance has seen the group before and
@@ -304,7 +340,7 @@ impl QueueIntake {
         let had_group = self.has_group.load(Ordering::Acquire);
         let is_created = self.store.session(connection).consumer_group().create();
         // Even after a failure: the group may exist all the same, and only a read tells.
-        self.gate.set(ClosedBy::MissingGroup, false);
+        self.gate().lacks_group = false;
         if !is_created? {
             return Ok(());
         }
@@ -322,8 +358,44 @@ impl QueueIntake {
         self.has_group.store(true, Ordering::Release);
         Ok(())
     }
+}
 
-    pub(super) fn fetch_error(&self, error: CallError) -> Error {
-        Error::call(format!("fetch from the stream {:?}", self.store.keys.stream), error)
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::election::RedisStore;
+    use crate::runner::settings::Queue;
+
+    /// Nothing here connects.
+    fn intake() -> QueueIntake {
+        let redis = RedisStore::open("redis://127.0.0.1:1").expect("a good URL");
+        let store = QueueStore::new(redis, "g", &Queue::default()).expect("good names");
+        QueueIntake::new(Arc::new(store), Wakeups::default(), 1)
+    }
+
+    #[test]
+    fn a_resume_does_not_open_the_gate_while_the_server_is_full() {
+        let intake = intake();
+        intake.unsettled_counted(SettlerLoad::Stuck, &Fetchers::default());
+        intake.pause_read(true);
+        intake.pause_read(false);
+        assert!(!intake.keeps_priority());
+
+        intake.unsettled_counted(SettlerLoad::CatchingUp, &Fetchers::default());
+        assert!(intake.keeps_priority() && !intake.takes_entries());
+    }
+
+    #[test]
+    fn a_slow_first_read_of_the_pause_does_not_undo_a_later_one() {
+        let first = intake();
+        first.first_pause_read(true);
+        assert!(first.is_paused());
+
+        for is_paused in [true, false] {
+            let overtaken = intake();
+            overtaken.pause_read(is_paused);
+            overtaken.first_pause_read(!is_paused);
+            assert_eq!(overtaken.is_paused(), is_paused);
+        }
     }
 }

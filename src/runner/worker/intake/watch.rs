@@ -26,84 +26,53 @@ pub(crate) fn watch(
     consumer: &str,
     shared_connection: &mut BoundedConnection,
 ) {
-    let reader = Reader::new(instance, std::slice::from_ref(queue), consumer, shared_connection);
-    let mut watcher = Watcher { instance, queue, reader, throughput: Throughput::new(Instant::now()) };
+    let mut reader = Reader::new(instance, std::slice::from_ref(queue), consumer, shared_connection);
+    let mut throughput = Throughput::new(Instant::now());
+    let intake = &queue.intake;
+    let may_read =
+        |reader: &mut Reader<'_>| intake.is_empty() && !intake.is_settler_busy() && reader.is_usable(QUEUE);
+    let may_have_more = |outcomes: Vec<ReadOutcome>| outcomes.iter().any(|outcome| !outcome.is_emptied);
 
     while !instance.stopping.is_set() {
-        if watcher.may_read() {
-            watcher.wait_for_entries();
-            instance.fetchers.wakeup.wake();
-        } else {
-            queue.intake.watcher.wait(&instance.stopping, SHORT_SLEEP);
+        if !may_read(&mut reader) {
+            intake.watcher.wait(&instance.stopping, SHORT_SLEEP);
+            continue;
         }
-    }
-}
 
-struct Watcher<'a> {
-    instance: &'a Instance,
-    queue: &'a QueueState,
-    reader: Reader<'a>,
-    throughput: Throughput,
-}
-
-impl Watcher<'_> {
-    fn may_read(&mut self) -> bool {
-        let intake = &self.queue.intake;
-        intake.is_empty() && !intake.is_settler_busy() && self.reader.is_usable(QUEUE)
-    }
-
-    fn wait_for_entries(&mut self) {
-        let outcomes = self.reader.read(&ONLY_TURN, 1, Some(self.instance.settings.block));
-        if may_have_more(&outcomes) && !self.empty_light_queue() {
-            self.queue.intake.request_fetch();
-        }
-    }
-
-    /// On a cluster, reads on until the queue is empty or has more than its share of the pool's room. Returns whether the queue
-    /// stays with the watcher.
-    ///
-    /// A fetcher would spend a round trip there on these few entries, while the backlogs of other queues wait.
-    fn empty_light_queue(&mut self) -> bool {
-        while !self.queue.store.reads_queues_together()
-            && !self.queue.intake.has_returned()
-            && self.may_read()
+        let mut has_more = may_have_more(reader.read(&ONLY_TURN, 1, Some(instance.settings.block)));
+        // The reads grow in steps up to the whole share, since the entries may be large.
+        let mut has_read_share = false;
+        while has_more
+            && !has_read_share
+            && may_read(&mut reader)
+            && let share @ 1.. = share(instance, queue, &mut throughput)
         {
-            let share = self.share();
-            if share == 0 {
-                break;
-            }
-            // The reads grow in steps, since the entries may be large.
-            let is_whole_share = self.queue.intake.fetch_sizes().next() >= share;
-            if !may_have_more(&self.reader.read(&ONLY_TURN, share, None)) {
-                return true;
-            }
-            if is_whole_share {
-                break;
-            }
+            has_read_share = intake.fetch_sizes().next() >= share;
+            has_more = may_have_more(reader.read(&ONLY_TURN, share, None));
         }
-        false
-    }
-
-    /// How many entries the watcher may fetch now: its part of those that the workers will finish within a few round trips.
-    ///
-    /// The fetchers do not see this queue meanwhile. So it is 0 where the turns must decide: for long tasks, when the pool is
-    /// full, and under strict priority.
-    fn share(&mut self) -> u32 {
-        let Instance { pool, queues, settings, .. } = self.instance;
-        if settings.is_strict {
-            return 0;
+        if has_more {
+            intake.set_empty(false);
         }
-
-        let round_trip = self.instance.fetchers.round_trip();
-        self.throughput.measure(pool.finished(), pool.threads() as u64, round_trip, Instant::now());
-        // Idle workers do not count, since a long task could take them. The room that fetchers have reserved does, since one
-        // of them nearly always has all of it.
-        let room = self.throughput.fetch_count(pool.idle().min(0), 0, 1).min(settings.batch_for(round_trip));
-        let weight = |queue: &QueueState| queue.store.options.weight;
-        watcher_share(room, weight(self.queue), queues.iter().map(weight))
+        instance.fetchers.wakeup.wake();
     }
 }
 
-fn may_have_more(outcomes: &[ReadOutcome]) -> bool {
-    outcomes.iter().any(|outcome| !outcome.is_emptied)
+/// How many entries a watcher may fetch itself: its weight's part of those that the workers will finish within a few round trips.
+/// On a cluster, a fetcher would spend a round trip on these few, while the backlogs of other queues wait.
+///
+/// The fetchers do not see this queue meanwhile. So it is 0 where the turns must decide: for long tasks, when the pool is full, and
+/// under strict priority.
+fn share(instance: &Instance, queue: &QueueState, throughput: &mut Throughput) -> u32 {
+    let Instance { pool, queues, settings, fetchers, store, .. } = instance;
+    if settings.is_strict || store.reads_queues_together() || queue.intake.has_returned() {
+        return 0;
+    }
+
+    let round_trip = fetchers.round_trip();
+    throughput.measure(pool.finished(), pool.threads() as u64, round_trip, Instant::now());
+    // Idle workers do not count, since a long task could take them. The room that fetchers have reserved does, since one of them
+    // nearly always has all of it.
+    let room = throughput.fetch_count(pool.idle().min(0), 0, 1).min(settings.batch_for(round_trip));
+    let weight = |queue: &QueueState| queue.store.options.weight;
+    watcher_share(room, weight(queue), queues.iter().map(weight))
 }

@@ -114,10 +114,11 @@ fn a_script_reads_only_its_budget_of_entries() {
     assert_eq!(redis.count_cancelled(IDS), 1);
     assert_eq!(redis.count_migrated("stream", "tasks"), 4);
 
-    // It reads in steps of 20, and its reply has one more value than entries.
+    // Its first step reads two entries, and its reply has two more values than entries.
     redis.reset();
     redis.add_entries(30);
-    assert_eq!(redis.call("fetch/read_new.lua", "stream", "'g', 'me', 30, 1").list().len(), 21);
+    let queues = redis.call("fetch/read_new.lua", "stream", "'g', 'me', 30, 1, 30");
+    assert_eq!(queues.list()[0].list().len(), 4);
 }
 
 #[test]

@@ -246,9 +246,9 @@ impl SimulatedGroup {
             let ready = (0..self.queues.len()).filter(|index| self.queues[*index].is_ready());
             let demand =
                 FetchDemand { ready: ready.collect(), most_held: workers as u64, ..FetchDemand::default() };
-            self.turns.plan_fetch(&demand, &vec![0; self.queues.len()]);
+            self.turns.plan_fetch(&demand, &vec![0; self.queues.len()], &[]);
             let startable = demand.ready.into_iter().map(|queue| Startable { queue, has_waited_long: false });
-            let Some(index) = self.turns.start(startable) else { break };
+            let Some(index) = self.turns.start(startable, |_| []) else { break };
             let queue = &mut self.queues[index];
             queue.held += 1;
             self.prefetched.push_back((index, queue.waiting.pop_front().expect("it is ready")));

@@ -32,7 +32,7 @@ fn schedule() -> LookSchedule {
 #[test]
 fn a_fetcher_blocks_on_empty_queues_and_sleeps_without_any() {
     assert_eq!(step(&[], &[0, 2], MS(0)), FetchStep::Block(turns(&[0, 2])));
-    assert_eq!(step(&[], &[], MS(0)), FetchStep::Sleep);
+    assert_eq!(step(&[], &[], MS(0)), FetchStep::Block(Vec::new()));
 }
 
 #[test]
@@ -43,14 +43,13 @@ fn an_empty_queue_that_would_go_first_is_checked_every_two_milliseconds() {
 
 #[test]
 fn two_fetches_in_flight_grow_with_the_distance_until_they_make_a_large_one() {
-    let sizes = [400, 500, 1500, 5000, 6500].map(|micros| assisted_batch(Duration::from_micros(micros)));
+    let sizes = [400, 500, 1500, 5000, 6500].map(|micros| assisted_batch(Duration::from_micros(micros), 2));
     assert_eq!(sizes, [None, Some(200), Some(300), Some(1000), None]);
 }
 
 #[test]
-fn a_full_pool_lets_urgent_queues_overtake_every_ten_milliseconds() {
-    assert_eq!([9, 10].map(|ms| may_overtake(MS(ms), false)), [false, true]);
-    assert!(!may_overtake(MS(10), true));
+fn a_single_worker_gets_no_second_fetch_that_could_overtake_the_first() {
+    assert_eq!([1, 2].map(|workers| assisted_batch(MS(1), workers)), [None, Some(200)]);
 }
 
 #[test]
