@@ -66,17 +66,17 @@ impl Turns {
     }
 
     /// Orders the queues by when their next unfetched task is due. `at_hand` has each queue's number of fetched tasks that
-    /// a free worker could start. The queues that are `expecting` the next task of a rate limit keep their place.
+    /// a free worker could start. The queues whose next task is `expected` keep their place.
     ///
     /// A worker starts whatever is at hand. So a queue gives only what its weight allows beside the highest of the ready ones.
     pub(crate) fn plan_fetch(
         &mut self,
         demand: &FetchDemand,
         at_hand: &[usize],
-        expecting: &[usize],
+        expected: &[usize],
     ) -> Vec<Turn> {
         let with_tasks_at_hand = (0..at_hand.len()).filter(|&queue| at_hand[queue] > 0);
-        let with_tasks_to_come = demand.ready.iter().chain(expecting).copied();
+        let with_tasks_to_come = demand.ready.iter().chain(expected).copied();
         self.level(&Vec::from_iter(with_tasks_at_hand.chain(with_tasks_to_come)), demand.most_held);
 
         let ready = demand.ready.iter().map(|&queue| (queue, true));
@@ -95,17 +95,27 @@ impl Turns {
         order.into_iter().map(turn).collect()
     }
 
-    /// The queues whose next task is due before one of those at hand that these `workers` would start next, the most urgent
-    /// first. `None` if nothing is at hand.
-    pub(crate) fn overtaking(&self, at_hand: &[usize], workers: usize) -> Option<Vec<usize>> {
-        let mut behind = Some(workers.min(at_hand.iter().sum())).filter(|count| *count > 0)?;
-        let mut queues = Vec::from_iter(0..at_hand.len());
-        queues.sort_unstable_by_key(|&queue| self.rank(queue, 0));
-        queues.retain(|&queue| {
-            behind = behind.saturating_sub(at_hand[queue]);
-            behind > 0
+    /// The queues that are worth reading even into a full pool, the most urgent first: their next task is due before one that
+    /// these `workers` would start next. With weights, only the `awaited` ones count. `None` if none can count for now.
+    pub(crate) fn overtaking(
+        &self,
+        at_hand: &[usize],
+        awaited: &[usize],
+        workers: u32,
+    ) -> Option<Vec<usize>> {
+        let next_starts = at_hand.iter().sum::<usize>().min(workers as usize);
+        if next_starts == 0 || (!self.is_strict && awaited.is_empty()) {
+            return None;
+        }
+
+        let mut order = Vec::from_iter(0..at_hand.len());
+        order.sort_unstable_by_key(|&queue| self.rank(queue, 0));
+        let mut starts = 0;
+        let before_last_start = order.into_iter().take_while(|&queue| {
+            starts += at_hand[queue];
+            starts < next_starts
         });
-        Some(queues)
+        Some(before_last_start.filter(|queue| self.is_strict || awaited.contains(queue)).collect())
     }
 
     /// Counts all positions from the lowest among the queues that have tasks. So a queue without any saves up no turns.

@@ -67,6 +67,12 @@ impl QueueLoad {
         !self.pools.is_empty() && (has_tasks || self.share.is_some())
     }
 
+    /// Whether it is empty, its instances use no strict priority, and they do not report that all workers stay busy.
+    pub(crate) fn seems_idle(&self) -> bool {
+        let is_strict = self.share.is_some_and(|share| share.is_strict);
+        self.waiting == 0 && self.running == 0 && !is_strict && self.stalled.is_zero()
+    }
+
     /// How many of an instance's workers may run its tasks at once.
     pub(crate) fn cap(&self) -> u32 {
         self.share.and_then(|share| share.max_workers).unwrap_or(u32::MAX)

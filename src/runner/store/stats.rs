@@ -64,7 +64,9 @@ impl StatsStore<'_> {
             let mut session = store.session(connection);
             let registry = session.registry().read()?;
             let (mut stats, instances) = session.stats().read_with_instances(&registry, leader)?;
-            if registry.has_several_queues() && stats.load.depends_on_others() {
+            // On a cluster another queue's node may hang, so a queue that is probably idle does not wait for it.
+            let is_worth_reading = !store.keys.is_cluster || !stats.load.seems_idle();
+            if registry.has_several_queues() && stats.load.depends_on_others() && is_worth_reading {
                 match session.stats().read_other_loads(&registry, &instances, stats.load.average) {
                     Ok(others) => stats.predicted_wait = stats.load.predicted_wait(&others),
                     // This queue's figures must not depend on another's node or permissions.

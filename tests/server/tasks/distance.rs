@@ -386,12 +386,9 @@ fn ten_queues_on_a_cluster_need_few_round_trips() {
 fn a_queues_figures_take_no_more_round_trips_on_a_cluster() -> TaskResult {
     let (server, [node]) = (Server::start(), hosted::nodes());
     let round_trips = |server: &Server, url: &str| -> Result<u64, Box<dyn std::error::Error + Send + Sync>> {
-        // The predicted wait reads the other queues, which the runner has registered.
-        let group = Group::new(server, url, 10);
-        group.proxy.pass();
-        let _runner = group.start_and_warm_up();
         let proxy = Proxy::to(server);
-        let client = Client::builder(url_at(url, proxy.port()), &*group.name).call_limit(CAP).connect()?;
+        let client = Client::builder(url_at(url, proxy.port()), "g").call_limit(CAP).connect()?;
+        // The first call also connects.
         client.stats()?;
 
         let before = proxy.traffic().round_trips;
@@ -399,7 +396,8 @@ fn a_queues_figures_take_no_more_round_trips_on_a_cluster() -> TaskResult {
         Ok(proxy.traffic().round_trips - before)
     };
     let cluster_url = format!("redis+cluster://127.0.0.1:{}?ephemeral=true", node.port());
-    assert_eq!(round_trips(&node, &cluster_url)?, round_trips(&server, &server.url())?);
+    let (on_cluster, on_server) = (round_trips(&node, &cluster_url)?, round_trips(&server, &server.url())?);
+    assert!(on_cluster <= on_server, "{on_cluster} against {on_server}");
     Ok(())
 }
 

@@ -2,7 +2,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use crossbeam_channel::bounded;
 use harness::Gate;
+use harness::own_process::in_own_process;
 use taskrunner::runner::{Completion, DeadLetterFilter, Retry, Task, TestClient};
 
 use super::*;
@@ -146,4 +148,37 @@ fn a_task_that_has_outlived_the_grace_period_does_not_expire() -> TaskResult {
     assert_eq!(ran.recv_timeout(CAP)?, (1, 2));
     drop(end);
     Ok(())
+}
+
+/// Starts a thread, and returns its number. Rust numbers the threads of a process as they start.
+fn next_thread_number() -> u64 {
+    let id = std::thread::spawn(|| ()).thread().id();
+    format!("{id:?}").trim_matches(|it: char| !it.is_ascii_digit()).parse().expect("a number")
+}
+
+/// Each such fetch needs a further call for each queue.
+#[test]
+#[ignore = "slow"]
+fn fetching_tasks_with_an_expiry_from_several_queues_starts_no_threads() {
+    in_own_process(|| {
+        let server = Server::start();
+        let (client, task) = (client_at(&server.url()), Task::<()>::new("code"));
+        // A task ends only when the test receives from it.
+        let (ran, runs) = bounded(0);
+        let work = move |_: &Context, (): ()| ran.send(());
+        let mut builder = runner_at(&server.url()).workers(4).batch(8).task(&task, work);
+        for queue in ["a", "b", "c", "d"] {
+            let dispatch = task.prepare(&client).queue(queue).expires_at(SystemTime::now() + HOUR);
+            assert!(dispatch.send_many([(); 250]).iter().all(Result::is_ok));
+            builder = builder.add_queue(queue);
+        }
+        let runner = builder.start().expect("it starts");
+        runner.elector().wait_for_leadership(CAP).expect("it leads");
+
+        let before = next_thread_number();
+        (0..1000).for_each(|_| runs.recv_timeout(CAP).expect("a task runs"));
+        let started = next_thread_number() - before - 1;
+        // The leader may still have been starting its own.
+        assert!(started < 20, "{started} threads have started");
+    });
 }

@@ -5,16 +5,17 @@
 -- Returns a list for each stream that it has reached: 'emptied', 'failed' or 'more'; a list of all strings (each entry's id,
 -- then its fields' names and values); and each entry's number of fields. The server needs far longer for a table than a string.
 
-local group, consumer, most_entries, bytes_left = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
-local entries_left = most_entries
+local group, consumer, entries_left, bytes_left = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
+local has_delivered = false
 
 -- The server holds up to four copies of what a script reads, so this is a fifth of a plain read.
 local LARGEST_STEP = 20
 -- Nothing is known of the entries' size yet. Asking for two shows at once that a single entry is the last.
 local FIRST_STEP = 2
+local ENDING, STRINGS = 1, 2
 
 local function add_entries(found, entries)
-  local strings = found[2]
+  local strings = found[STRINGS]
   local string_count, length = #strings, #found
   for i = 1, #entries do
     local id, fields = entries[i][1], entries[i][2]
@@ -28,20 +29,21 @@ local function add_entries(found, entries)
     string_count = string_count + 1 + #fields
   end
   entries_left = entries_left - #entries
+  has_delivered = has_delivered or #entries > 0
 end
 
 -- Reads up to `most` entries of a stream, in steps that double.
 local function read_stream(stream, most)
   local found, step = {'more', {}}, FIRST_STEP
-  while found[1] == 'more' and most > 0 and entries_left > 0 and bytes_left > 0 do
+  while found[ENDING] == 'more' and most > 0 and entries_left > 0 and bytes_left > 0 do
     step = math.min(step, LARGEST_STEP, most, entries_left)
     -- An error must not hide the entries that are delivered already. The caller meets it again when it reads this stream alone.
-    local call = entries_left == most_entries and redis.call or redis.pcall
+    local call = has_delivered and redis.pcall or redis.call
     local reply = call('XREADGROUP', 'GROUP', group, consumer, 'COUNT', step, 'STREAMS', stream, '>') or {}
 
     local entries = reply[1] and reply[1][2] or {}
     add_entries(found, entries)
-    if #entries < step then found[1] = reply.err and 'failed' or 'emptied' end
+    if #entries < step then found[ENDING] = reply.err and 'failed' or 'emptied' end
     most = most - step
     step = 2 * step
   end
@@ -52,6 +54,6 @@ local all = {}
 for i, stream in ipairs(KEYS) do
   all[i] = read_stream(stream, tonumber(ARGV[4 + i]))
   -- A stream that has failed may be owed the rest.
-  if all[i][1] == 'failed' or entries_left == 0 or bytes_left <= 0 then break end
+  if all[i][ENDING] == 'failed' or entries_left == 0 or bytes_left <= 0 then break end
 end
 return all

@@ -41,8 +41,8 @@ impl ExpectedTasks {
     }
 
     /// The queues that expect a task.
-    pub(super) fn queues(&self, now: Instant) -> impl Iterator<Item = usize> {
-        self.current(now).map(|(queue, _)| queue)
+    pub(super) fn queues(&self, now: Instant) -> Vec<usize> {
+        self.current(now).map(|(queue, _)| queue).collect()
     }
 
     /// The other queues whose expected task would have to wait for a task of this one that starts now.

@@ -336,23 +336,16 @@ impl Pool {
     /// From which queues to fetch, in which order, and how much from each.
     pub(crate) fn plan_fetch(&self, demand: &FetchDemand) -> Vec<Turn> {
         let mut state = self.lock();
-        let at_hand = state.at_hand();
-        let expecting = Vec::from_iter(state.expected.queues(Instant::now()));
-        state.turns.plan_fetch(demand, &at_hand, &expecting)
+        let (at_hand, expected) = (state.at_hand(), state.expected.queues(Instant::now()));
+        state.turns.plan_fetch(demand, &at_hand, &expected)
     }
 
-    /// The queues that are worth reading even into a full pool, since their next task [goes first](Turns::overtaking). With
-    /// weights, a task may start before its turn, so they are only those for whose expected task a worker stays free.
-    pub(crate) fn overtaking_queues(&self, is_strict: bool) -> Option<Vec<usize>> {
+    /// The queues that [overtake](Turns::overtaking) the waiting entries. An expected task is *awaited* if a worker stays free.
+    pub(crate) fn overtaking_queues(&self) -> Option<Vec<usize>> {
         let state = self.lock();
         let awaited =
-            Vec::from_iter(state.expected.queues(Instant::now()).filter(|_| !state.sleeping.is_empty()));
-        if !is_strict && awaited.is_empty() {
-            return None;
-        }
-        let mut queues = state.turns.overtaking(&state.at_hand(), state.target as usize)?;
-        queues.retain(|queue| is_strict || awaited.contains(queue));
-        Some(queues)
+            if state.sleeping.is_empty() { Vec::new() } else { state.expected.queues(Instant::now()) };
+        state.turns.overtaking(&state.at_hand(), &awaited, state.target)
     }
 
     /// A rate-limited task of this queue is starting, and its limit allows the next after this time.

@@ -36,6 +36,7 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut
 
         let count = reservation.count;
         match fetcher.next_step(count) {
+            FetchStep::Sleep => fetcher.sleep(),
             FetchStep::Block(empty) => fetcher.wait_for_entries(&empty, count),
             FetchStep::Turns(order) => {
                 if Some(count) == fetcher.assisted_batch() {
@@ -96,13 +97,13 @@ impl<'a> Fetcher<'a> {
     /// The size of a full fetch, if two may be in flight.
     fn assisted_batch(&self) -> Option<u32> {
         let Instance { pool, fetchers, .. } = self.instance;
-        assisted_batch(fetchers.round_trip(), pool.threads()).filter(|_| self.instance.has_assistant())
+        self.instance.has_assistant().then(|| assisted_batch(fetchers.round_trip(), pool.threads()))?
     }
 
     /// Plans a fetch of up to `count` entries.
     fn next_step(&mut self, count: u32) -> FetchStep {
-        let Instance { pool, store, .. } = self.instance;
-        let (ready, empty) = self.usable_queues();
+        let Instance { pool, queues, store, .. } = self.instance;
+        let (ready, empty) = self.usable_queues(0..queues.len());
         let demand = FetchDemand {
             ready,
             empty,
@@ -118,11 +119,12 @@ impl<'a> Fetcher<'a> {
         next_fetch(plan, &demand.ready, |index| self.reader.since_read(index))
     }
 
-    /// The queues that may be read now: those that probably have entries, and the empty ones, unless they have watchers.
-    fn usable_queues(&mut self) -> (Vec<usize>, Vec<usize>) {
+    /// Which of these queues may be read now: those that probably have entries, and the empty ones, unless they have watchers.
+    fn usable_queues(&mut self, all: impl Iterator<Item = usize>) -> (Vec<usize>, Vec<usize>) {
         let (queues, has_watchers) = (&self.instance.queues, self.instance.has_watchers());
-        let (mut ready, mut empty): (Vec<_>, Vec<_>) =
-            (0..queues.len()).partition(|&index| queues[index].intake.is_ready());
+        // A queue is not read while its settler is busy, so it may have entries by now.
+        let is_empty = |&index: &usize| queues[index].intake.is_empty() && queues[index].intake.offers_new();
+        let (mut empty, mut ready): (Vec<_>, Vec<_>) = all.partition(is_empty);
         ready.retain(|&index| self.reader.is_usable(index));
         empty.retain(|&index| !has_watchers && self.reader.is_usable(index));
         (ready, empty)
@@ -165,8 +167,7 @@ impl<'a> Fetcher<'a> {
         let can_share_read = |&&Turn { queue: index, .. }: &&Turn| {
             let intake = &queues[index].intake;
             let has_large_backlog = !intake.is_empty() && intake.fetch_sizes().has_large_entries();
-            let is_read_alone = self.reader.has_failed(index) || has_large_backlog;
-            !intake.is_settler_busy() && !intake.has_returned() && !is_read_alone
+            intake.offers_new() && !self.reader.has_failed(index) && !has_large_backlog
         };
         order.iter().take_while(can_share_read).count().max(1)
     }
@@ -178,9 +179,6 @@ impl<'a> Fetcher<'a> {
 
     /// Blocks on these empty queues for a limited time, and gives what arrives to the workers.
     fn wait_for_entries(&mut self, empty: &[Turn], room: u32) {
-        if empty.is_empty() {
-            return self.sleep();
-        }
         let leaves_queue_out = empty.len() < self.instance.queues.len();
         let block = blocking_time(self.instance.settings.block, leaves_queue_out);
         let blocked = &self.instance.fetchers.blocked;
@@ -193,17 +191,17 @@ impl<'a> Fetcher<'a> {
     /// Returns how long the caller may wait for room before it calls again.
     fn overtake_prefetched(&mut self) -> Duration {
         let Instance { pool, queues, settings, .. } = self.instance;
-        let Some(mut overtaking) = pool.overtaking_queues(settings.is_strict) else { return Duration::MAX };
+        let Some(overtaking) = pool.overtaking_queues() else { return Duration::MAX };
 
-        let (ready, empty) = self.usable_queues();
-        overtaking.retain(|index| ready.contains(index) || empty.contains(index));
-        // Returned entries must go before new ones. Later queues wait too, since they are read only once this one has proved empty.
-        let is_due = |&index: &usize| {
-            self.reader.since_read(index) >= OVERTAKE_EVERY && !queues[index].intake.has_returned()
-        };
-        let order = overtaking.into_iter().take_while(is_due).map(|queue| Turn { queue, most: u32::MAX });
+        let (ready, empty) = self.usable_queues(overtaking.iter().copied());
+        let usable = overtaking.into_iter().filter(|index| ready.contains(index) || empty.contains(index));
+        // Later queues wait too, since they are read only once an earlier one has proved empty.
+        let due = usable.take_while(|&index| {
+            self.reader.since_read(index) >= OVERTAKE_EVERY && queues[index].intake.offers_new()
+        });
+        let order = Vec::from_iter(due.map(|queue| Turn { queue, most: u32::MAX }));
         // Together, the fetchers ask for one entry for each worker.
-        self.take_turns(&Vec::from_iter(order), pool.target().div_ceil(settings.fetchers()));
+        self.take_turns(&order, pool.target().div_ceil(settings.fetchers()));
         OVERTAKE_EVERY
     }
 

@@ -188,15 +188,14 @@ impl<'a> Reader<'a> {
         for turn in turns {
             let ReadSource { queue, has_failed, .. } = &mut self.sources[turn.queue];
             *has_failed = true;
+            queue.intake.set_empty(false);
             // The reply may have been too large to arrive in time.
             if error.outcome() == Outcome::Unknown {
                 queue.intake.fetch_sizes().failed(count);
             }
-            if turns.len() == 1 {
-                let error = queue.intake.fetch_failed(error);
-                return self.back_off(turn.queue, error);
-            }
-            queue.intake.set_empty(false);
+        }
+        if let [turn] = turns {
+            return self.back_off(turn.queue, self.sources[turn.queue].queue.intake.fetch_failed(error));
         }
         log::debug!("could not fetch from several queues: {error}");
         self.instance.stopping.wait(SHORT_SLEEP);

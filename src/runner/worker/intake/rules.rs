@@ -28,7 +28,9 @@ pub(super) const STALL: Duration = Duration::from_millis(500);
 /// What a fetcher does when the pool has room.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FetchStep {
-    /// It waits for an entry in any of these empty queues. If there are none, it sleeps.
+    /// It may read no queue.
+    Sleep,
+    /// It waits for an entry in any of these empty queues.
     Block(Vec<Turn>),
     /// It reads these queues in this order, until it has enough entries.
     Turns(Vec<Turn>),
@@ -42,7 +44,7 @@ pub(super) fn next_fetch(
     since_read: impl Fn(usize) -> Duration,
 ) -> FetchStep {
     if ready.is_empty() {
-        return FetchStep::Block(plan);
+        return if plan.is_empty() { FetchStep::Sleep } else { FetchStep::Block(plan) };
     }
 
     // A queue that was empty may have entries by now. Those that would go first are checked together, but not in every fetch.

@@ -176,9 +176,9 @@ impl QueueIntake {
         self.is_empty.load(Ordering::Relaxed)
     }
 
-    /// Whether it probably has entries of any kind. It is not read while its settler is busy, so it may have some by then.
-    pub(super) fn is_ready(&self) -> bool {
-        !self.is_empty() || self.has_returned() || self.is_settler_busy()
+    /// Whether its next entries are new ones that may be read at once: no returned ones go first, and its settler keeps up.
+    pub(super) fn offers_new(&self) -> bool {
+        !self.has_returned() && !self.is_settler_busy()
     }
 
     /// Whether entries that were handed back may be waiting on the server.

@@ -54,10 +54,10 @@ fn one_batch_wakes_all_workers() {
 fn more_urgent_entries_are_wanted_until_there_is_one_for_each_worker() {
     let pool = pool(true);
     pool.lock().target = 3;
-    assert_eq!(pool.overtaking_queues(true), None);
+    assert_eq!(pool.overtaking_queues(), None);
     let wanted = [(0, 100), (2, 1), (1, 1), (2, 1), (2, 1)].map(|(queue, count)| {
         add(&pool, queue, count);
-        pool.overtaking_queues(true).expect("entries wait")
+        pool.overtaking_queues().expect("entries wait")
     });
     assert_eq!(wanted, [&[2, 1][..], &[2, 1], &[2, 1], &[2], &[]]);
 }
@@ -68,11 +68,11 @@ fn with_weights_only_a_queue_for_which_a_worker_stays_free_is_read_into_a_full_p
     pool.lock().target = 3;
     add(&pool, 0, 100);
     pool.expect_task(1, Duration::from_millis(750));
-    assert_eq!(pool.overtaking_queues(false), None);
+    assert_eq!(pool.overtaking_queues(), None);
 
     pool.lock().sleeping.push(thread::current());
     pool.expect_task(1, Duration::from_millis(750));
-    assert_eq!(pool.overtaking_queues(false), Some(vec![1]));
+    assert_eq!(pool.overtaking_queues(), Some(vec![1]));
 }
 
 #[test]

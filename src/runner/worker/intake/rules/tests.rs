@@ -32,7 +32,7 @@ fn schedule() -> LookSchedule {
 #[test]
 fn a_fetcher_blocks_on_empty_queues_and_sleeps_without_any() {
     assert_eq!(step(&[], &[0, 2], MS(0)), FetchStep::Block(turns(&[0, 2])));
-    assert_eq!(step(&[], &[], MS(0)), FetchStep::Block(Vec::new()));
+    assert_eq!(step(&[], &[], MS(0)), FetchStep::Sleep);
 }
 
 #[test]
