@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, select};
 
-use self::acknowledge::report_left_in_stream;
+use self::acknowledge::{GATHER_FOR, Received, report_left_in_stream};
 use self::end::{GrowingTask, is_growing};
 use self::operation::{BATCH, CAPACITY, OperationContext, UndeletedId};
 use self::operation_queue::{AnyOperationQueue, OperationQueue};
@@ -94,6 +94,8 @@ struct Settler {
     flushes: Vec<Sender<()>>,
     /// Whether the queue deletes the entries that it acknowledges.
     deletes_entries: bool,
+    /// What the last [`receive`](Self::receive) has taken in.
+    received: Received,
 }
 
 impl Settler {
@@ -117,6 +119,7 @@ impl Settler {
     /// Waits until a settlement arrives or an operation queue is due to send, and takes in the settlements that have
     /// arrived. Returns false when the thread should end.
     fn receive(&mut self, instance: &Instance, settlements: &Receiver<Settlement>) -> bool {
+        let before = std::mem::take(&mut self.received);
         let pause = self.time_until_next_call(Instant::now());
         if !pause.is_zero() {
             select! {
@@ -129,12 +132,20 @@ impl Settler {
             }
         }
 
-        // With the one above, they fit into one call if all are acknowledgements.
-        let room = CAPACITY - usize::from(!pause.is_zero());
+        self.enqueue_arrived(settlements);
+        if self.deletes_entries && self.received.should_gather(before) {
+            instance.exiting.wait(GATHER_FOR);
+            self.enqueue_arrived(settlements);
+        }
+        !instance.exiting.is_set()
+    }
+
+    /// Takes in as many settlements as fit into one call if all are acknowledgements.
+    fn enqueue_arrived(&mut self, settlements: &Receiver<Settlement>) {
+        let room = CAPACITY - self.received.acknowledgements - self.received.others;
         for settlement in settlements.try_iter().take(room) {
             self.enqueue(settlement);
         }
-        !instance.exiting.is_set()
     }
 
     /// How long until any operation queue can send. `Duration::MAX` if all are empty.
@@ -144,6 +155,10 @@ impl Settler {
 
     /// Adds a settlement to the operation queue of its kind. A flush is kept for `confirm_flushes` instead.
     fn enqueue(&mut self, settlement: Settlement) {
+        match settlement {
+            Settlement::Acknowledge(_) => self.received.acknowledgements += 1,
+            _ => self.received.others += 1,
+        }
         match settlement {
             Settlement::Charge(task) => self.starts.push(task),
             Settlement::Acknowledge(acknowledgement) => self.acknowledgements.push(acknowledgement),

@@ -4,6 +4,7 @@
 //! achieve goes to `context.undeleted` or `context.unreleased`, and the settler sends it as an operation of its own.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::operation::{CAPACITY, Operation, OperationContext, UndeletedId, clear_and_end_heartbeats};
 use super::settlement::Acknowledgement;
@@ -13,6 +14,30 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{UniqueLock, belongs_to_other_group};
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{Acknowledged, is_denied, locks_per_call};
+
+/// How long the settler waits for more acknowledgements in a flood.
+pub(super) const GATHER_FOR: Duration = Duration::from_millis(1);
+/// This many acknowledgements at once are a flood.
+const FLOOD: usize = 50;
+/// A trim drops whole blocks of up to 100 entries, and so most of this many.
+const WELL_TRIMMED: usize = 400;
+
+/// How many settlements the settler has taken in at once.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Received {
+    pub(super) acknowledgements: usize,
+    pub(super) others: usize,
+}
+
+impl Received {
+    /// Whether to wait for more acknowledgements, given what came `before` these. A nearby server would otherwise get too few at a
+    /// time for a trim, and spend a quarter of its time on XDEL. Other settlements are more urgent, since tasks may wait for them.
+    pub(super) fn should_gather(self, before: Self) -> bool {
+        before.acknowledgements >= FLOOD
+            && self.acknowledgements < WELL_TRIMMED
+            && before.others + self.others == 0
+    }
+}
 
 impl Operation for Acknowledgement {
     /// A dropped acknowledgement would make its task run again, so fetching pauses instead.
@@ -140,5 +165,21 @@ impl Operation for UniqueLock {
 
     fn report_dropped(context: &OperationContext<'_>, count: usize) {
         context.report_dropped(count, "locks stay until they expire");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_flood_of_plain_tasks_waits_for_more_and_only_until_a_trim_pays() {
+        let plain = |acknowledgements| Received { acknowledgements, others: 0 };
+        assert!(plain(1).should_gather(plain(FLOOD)));
+        assert!(!plain(1).should_gather(plain(FLOOD - 1)));
+        assert!(!plain(WELL_TRIMMED).should_gather(plain(FLOOD)));
+
+        let mixed = Received { others: 1, ..plain(FLOOD) };
+        assert!(!mixed.should_gather(plain(FLOOD)) && !plain(FLOOD).should_gather(mixed));
     }
 }
