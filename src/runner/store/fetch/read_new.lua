@@ -4,8 +4,11 @@
 -- ARGV: group, consumer, most entries, the bytes after which it stops; then each stream's most entries.
 -- Returns a list for each stream that it has reached: 'emptied', 'failed' or 'more'; a list of all strings (each entry's id,
 -- then its fields' names and values); and each entry's number of fields. The server needs far longer for a table than a string.
+--#include "../includes/lists.lua"
 
+local streams = KEYS
 local group, consumer, entries_left, bytes_left = ARGV[1], ARGV[2], tonumber(ARGV[3]), tonumber(ARGV[4])
+local most_of_stream = slice(ARGV, 5)
 local has_delivered = false
 
 -- The server holds up to four copies of what a script reads, so this is a fifth of a plain read.
@@ -51,8 +54,8 @@ local function read_stream(stream, most)
 end
 
 local all = {}
-for i, stream in ipairs(KEYS) do
-  all[i] = read_stream(stream, tonumber(ARGV[4 + i]))
+for i, stream in ipairs(streams) do
+  all[i] = read_stream(stream, tonumber(most_of_stream[i]))
   -- A stream that has failed may be owed the rest.
   if all[i][ENDING] == 'failed' or entries_left == 0 or bytes_left <= 0 then break end
 end
