@@ -1,5 +1,7 @@
 //! Neither one job nor a deploy stops the other jobs.
 
+use std::io::Read;
+
 use harness::{BULK_CAP, Proxy};
 use taskrunner::election::RunOutcome::{Interrupted, Succeeded};
 
@@ -43,7 +45,7 @@ fn the_runs_of_a_frequent_job_share_its_room_in_the_buffer() {
             "crontab",
             &format!("# taskrunner: name=backup\n@every 200ms echo >> began; {script}\n{TICKS}"),
         );
-        let (_reader, writer) = std::io::pipe().expect("a pipe");
+        let (mut reader, writer) = std::io::pipe().expect("a pipe");
         let _machine = Process::capture_through(&mut fleet.cron_command("first", &[]), writer.into());
         for count in 1..=runs {
             fleet.wait_for_lines("began", count);
@@ -51,6 +53,8 @@ fn the_runs_of_a_frequent_job_share_its_room_in_the_buffer() {
 
         // That is longer than the few seconds that any run waits for its output.
         for _ in 0..4 {
+            // A reader that takes nothing for a minute would hold up no job, and a busy machine can need that long.
+            reader.read_exact(&mut [0; 4096]).expect("the pipe is full");
             fleet.wait_for_lines("ticks", fleet.read("ticks").lines().count() + 10);
         }
         assert_eq!(fleet.read("began").lines().count(), runs, "{script}");
