@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use harness::warnings::warnings;
-use harness::{BULK_CAP, command_proxy};
+use harness::{BULK_CAP, Proxy, command_proxy};
 use serde::de::IgnoredAny;
 
 use super::hostile::{add_large, limit_replies};
@@ -64,6 +64,28 @@ fn a_fetch_that_waits_asks_for_at_most_100_tasks() -> TaskResult {
     let _runner = fixture.builder().workers(320).batch(1000).task("note", noting::<u32>().0).start()?;
     let fetch = commands.find(|line| line.contains("BLOCK")).expect("it waits");
     assert!(fetch.contains(r#""COUNT" "100""#), "{fetch}");
+    Ok(())
+}
+
+/// As after a failover to another region.
+#[test]
+#[ignore = "slow"]
+fn fetches_grow_when_a_nearby_server_becomes_distant() -> TaskResult {
+    let fixture = QueueFixture::new("moved");
+    let proxy = Proxy::to(&fixture.server);
+    let builder = TaskRunner::builder(proxy.url(), &*fixture.group).queue(fixture.queue()).call_limit(CAP);
+    fixture.fill(200);
+    let _runner = builder.workers(4).task("note", noting::<u32>().0).start()?;
+    fixture.wait_until_empty();
+
+    proxy.delay(Duration::from_millis(25));
+    let commands = fixture.server.monitor(CAP);
+    fixture.fill(1500);
+    fixture.wait_until_empty();
+    fixture.server.command(&["ECHO", "drained"]);
+    let until_drained = commands.take_while(|line| !line.contains("drained"));
+    let fetches = until_drained.filter(|line| line.contains("XREADGROUP")).count();
+    assert!(fetches <= 100, "{fetches}");
     Ok(())
 }
 

@@ -28,7 +28,7 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut
         let finished = pool.finished();
         // The reservation must last until the entries are in the pool. Otherwise other fetchers would take the
         // workers for idle, and fetch entries for them too.
-        let Some(reservation) = fetcher.reserve() else {
+        let Some((reservation, is_assisted)) = fetcher.reserve() else {
             let timeout = fetcher.overtake_prefetched();
             pool.wait_for_room(finished + fetcher.throughput.least_room(), timeout, stopping);
             continue;
@@ -39,7 +39,7 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut
             FetchStep::Sleep => fetcher.sleep(),
             FetchStep::Block(empty) => fetcher.wait_for_entries(&empty, count),
             FetchStep::Turns(order) => {
-                if Some(count) == fetcher.assisted_batch() {
+                if is_assisted {
                     fetchers.assistant.wake();
                 }
                 fetcher.take_turns(&order, count);
@@ -56,8 +56,7 @@ pub(crate) fn assist(instance: &Instance, consumer: &str, shared_connection: &mu
 
     while fetchers.assistant.wait(stopping, Duration::MAX) {
         while !stopping.is_set()
-            && let Some(reservation) = fetcher.reserve()
-            && Some(reservation.count) == fetcher.assisted_batch()
+            && let Some((reservation, true)) = fetcher.reserve()
             && let FetchStep::Turns(order) = fetcher.next_step(reservation.count)
         {
             fetcher.take_turns(&order, reservation.count);
@@ -69,6 +68,7 @@ pub(crate) fn assist(instance: &Instance, consumer: &str, shared_connection: &mu
 struct Fetcher<'a> {
     instance: &'a Instance,
     reader: Reader<'a>,
+    /// The instance's throughput when this thread last asked for room.
     throughput: Throughput,
     /// How many backlogs take a round trip of their own for less than a full fetch. The workers need enough at hand to
     /// outlast all those.
@@ -78,26 +78,24 @@ struct Fetcher<'a> {
 impl<'a> Fetcher<'a> {
     fn new(instance: &'a Instance, consumer: &str, shared_connection: &'a mut BoundedConnection) -> Self {
         let reader = Reader::new(instance, &instance.queues, consumer, shared_connection);
-        Self { instance, reader, throughput: Throughput::new(Instant::now()), short_reads: 0 }
+        Self { instance, reader, throughput: Throughput::default(), short_reads: 0 }
     }
 
-    /// Reserves the room for one fetch, if the pool has any.
-    fn reserve(&mut self) -> Option<Reservation<'a>> {
+    /// Reserves the room for one fetch, if the pool has any. Also returns whether a second fetch should be in flight beside it.
+    fn reserve(&mut self) -> Option<(Reservation<'a>, bool)> {
         let Instance { pool, settings, fetchers, .. } = self.instance;
-        let round_trip = fetchers.round_trip();
-        let round = round_trip * (1 + self.short_reads);
-        self.throughput.measure(pool.finished(), pool.threads() as u64, round, Instant::now());
+        let workers = pool.threads();
+        fetchers.throughput().measure(pool.finished(), workers as u64, 1 + self.short_reads, Instant::now());
+        self.throughput = *fetchers.throughput();
 
-        let batch = self.assisted_batch().unwrap_or(settings.batch_for(round_trip));
-        pool.reserve(|idle, reserved| {
+        let round_trip = self.throughput.round_trip();
+        let assisted = assisted_batch(round_trip, workers).filter(|_| self.instance.has_assistant());
+        let batch = assisted.unwrap_or(settings.batch_for(round_trip));
+        let reservation = pool.reserve(|idle, reserved| {
             self.throughput.fetch_count(idle, reserved, settings.fetchers()).min(batch)
-        })
-    }
-
-    /// The size of a full fetch, if two may be in flight.
-    fn assisted_batch(&self) -> Option<u32> {
-        let Instance { pool, fetchers, .. } = self.instance;
-        self.instance.has_assistant().then(|| assisted_batch(fetchers.round_trip(), pool.threads()))?
+        })?;
+        let is_assisted = assisted == Some(reservation.count);
+        Some((reservation, is_assisted))
     }
 
     /// Plans a fetch of up to `count` entries.
@@ -159,7 +157,7 @@ impl<'a> Fetcher<'a> {
         let Instance { queues, store, .. } = self.instance;
         // Several queues need a script. On a nearby server, that costs a backlog more than a round trip does.
         let is_near_backlog =
-            self.instance.fetchers.round_trip() < FAR_ROUND_TRIP && !queues[order[0].queue].intake.is_empty();
+            self.throughput.round_trip() < FAR_ROUND_TRIP && !queues[order[0].queue].intake.is_empty();
         if is_near_backlog || !store.reads_queues_together() {
             return 1;
         }

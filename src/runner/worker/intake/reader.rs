@@ -245,7 +245,7 @@ fn request_entries(
         let confirmations = Vec::from_iter(queues.iter().map(|queue| queue.confirmation(generation)));
         let began = Instant::now();
         let found = read_new(connection, request, &instance.stopping)?;
-        instance.fetchers.read_took(began.elapsed());
+        instance.fetchers.throughput().read_took(began.elapsed(), request.block.is_some());
         Ok(zip(found, confirmations).collect())
     })
     .inspect_err(|error: &CallError| {

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use super::throughput::Throughput;
 use crate::base::{locked, log};
 use crate::redis::CallError;
 use crate::runner::error::{Error, ErrorKind};
@@ -27,7 +28,7 @@ pub(crate) struct Fetchers {
     pub(super) assistant: Wakeup,
     /// How many are in a read that blocks.
     pub(super) blocked: AtomicU32,
-    fastest_read: Mutex<Option<Duration>>,
+    throughput: Mutex<Throughput>,
 }
 
 impl Fetchers {
@@ -36,14 +37,8 @@ impl Fetchers {
         self.wakeup.wake();
     }
 
-    /// How long the fastest read took, or zero before the first.
-    pub(super) fn round_trip(&self) -> Duration {
-        locked(&self.fastest_read).unwrap_or_default()
-    }
-
-    pub(super) fn read_took(&self, time: Duration) {
-        let mut fastest = locked(&self.fastest_read);
-        *fastest = Some(time.min(fastest.unwrap_or(time)));
+    pub(super) fn throughput(&self) -> MutexGuard<'_, Throughput> {
+        locked(&self.throughput)
     }
 }
 

@@ -13,12 +13,15 @@ const FETCH_AHEAD: Duration = Duration::from_millis(20);
 /// With a longer round trip, fetched entries would wait until they are handed back.
 const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(100);
 
-/// How fast the workers finish entries.
-#[derive(Debug)]
+/// How fast the server delivers entries, and the workers finish them.
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Throughput {
+    fastest_read: Option<Duration>,
+    /// How long a read takes at present. On a busy machine or after a failover, that can be far more than the fastest took.
+    read_time: Duration,
     /// How many entries the workers had finished at the last measurement.
     finished: u64,
-    measured_at: Instant,
+    measured_at: Option<Instant>,
     /// How many entries the workers finish in one window, by the last two measurements, the latest first.
     per_window: [u64; 2],
     /// How many entries have lately both begun and ended within one window. This grows with each fetch, whereas the
@@ -27,15 +30,23 @@ pub(super) struct Throughput {
 }
 
 impl Throughput {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { finished: 0, measured_at: now, per_window: [0; 2], short_tasks: 0 }
+    /// How far away the server is: the time of the fastest read, or zero before the first.
+    pub(super) fn round_trip(&self) -> Duration {
+        self.fastest_read.unwrap_or_default()
+    }
+
+    /// One slow read at most doubles the present time. One that `may_block` never raises it, since it may have waited for entries.
+    pub(super) fn read_took(&mut self, time: Duration, may_block: bool) {
+        self.fastest_read = Some(time.min(self.fastest_read.unwrap_or(time)));
+        let most = if may_block { self.read_time } else { 2 * self.read_time };
+        self.read_time = time.min(most).max(self.round_trip());
     }
 
     /// Updates the estimate of how many entries the workers finish in one window. `finished` is their total since the
-    /// start.
-    pub(super) fn measure(&mut self, finished: u64, workers: u64, round_trip: Duration, now: Instant) {
-        let window = FETCH_AHEAD + 2 * round_trip.min(LONGEST_ROUND_TRIP);
-        let period = now.saturating_duration_since(self.measured_at);
+    /// start, and a round of turns takes this many `reads`.
+    pub(super) fn measure(&mut self, finished: u64, workers: u64, reads: u32, now: Instant) {
+        let window = FETCH_AHEAD + 2 * (self.read_time * reads).min(LONGEST_ROUND_TRIP);
+        let period = now.saturating_duration_since(*self.measured_at.get_or_insert(now));
         let count = finished.saturating_sub(self.finished);
 
         // A rate over less than a window would be a matter of chance, so only short tasks are counted. Each worker was
@@ -50,7 +61,7 @@ impl Throughput {
         self.per_window = [per_window, self.per_window[0]];
         self.short_tasks = per_window.saturating_sub(workers);
         self.finished = finished;
-        self.measured_at = now;
+        self.measured_at = Some(now);
     }
 
     /// The least room that is worth a fetch: a tenth of what should wait in the pool. Fast workers would otherwise
@@ -86,30 +97,34 @@ impl Throughput {
 mod tests {
     use super::*;
 
+    fn starting_at(now: Instant) -> Throughput {
+        Throughput { measured_at: Some(now), ..Throughput::default() }
+    }
+
     #[test]
     fn as_much_is_fetched_as_idle_workers_and_their_speed_can_do() {
         let now = Instant::now();
         let ms = |millis| now + Duration::from_millis(millis);
-        let mut throughput = Throughput::new(now);
+        let mut throughput = starting_at(now);
         let share = |throughput: &Throughput, idle| throughput.fetch_count(idle, 0, 1);
         assert_eq!(share(&throughput, 10), 10);
         assert_eq!(share(&throughput, -3), 0);
         // Eight finished in 40 ms are four in the 20 ms ahead, if that is no chance.
-        throughput.measure(8, 10, Duration::ZERO, ms(40));
+        throughput.measure(8, 10, 1, ms(40));
         assert_eq!((share(&throughput, 0), share(&throughput, 10)), (0, 10));
-        throughput.measure(16, 10, Duration::ZERO, ms(80));
+        throughput.measure(16, 10, 1, ms(80));
         assert_eq!((share(&throughput, 0), share(&throughput, -4), share(&throughput, 10)), (4, 0, 14));
         // At full speed.
-        throughput.measure(100_016, 10, Duration::ZERO, ms(100));
-        throughput.measure(200_016, 10, Duration::ZERO, ms(120));
+        throughput.measure(100_016, 10, 1, ms(100));
+        throughput.measure(200_016, 10, 1, ms(120));
         assert_eq!(share(&throughput, 0), 100_000);
         assert_eq!((share(&throughput, -90_000), share(&throughput, -90_001)), (10_000, 0));
         // A long task: nothing is fetched for later.
-        throughput.measure(200_016, 10, Duration::ZERO, ms(10_000));
+        throughput.measure(200_016, 10, 1, ms(10_000));
         assert_eq!((share(&throughput, 0), share(&throughput, 1)), (0, 1));
         // Ten of them end together, which is no speed.
         for (finished, at) in [(200_017, 20_000), (200_026, 20_000), (200_026, 20_020), (200_026, 20_040)] {
-            throughput.measure(finished, 10, Duration::ZERO, ms(at));
+            throughput.measure(finished, 10, 1, ms(at));
             assert_eq!(share(&throughput, 0), 0, "{finished} at {at} ms");
         }
     }
@@ -117,9 +132,9 @@ mod tests {
     #[test]
     fn short_tasks_let_each_fetch_grow_before_the_first_measurement() {
         let now = Instant::now();
-        let (mut throughput, mut finished) = (Throughput::new(now), 0);
+        let (mut throughput, mut finished) = (starting_at(now), 0);
         let counts = [1, 2, 3, 4, 5].map(|millis| {
-            throughput.measure(finished, 10, Duration::ZERO, now + Duration::from_millis(millis));
+            throughput.measure(finished, 10, 1, now + Duration::from_millis(millis));
             let count = throughput.fetch_count(10, 0, 1);
             finished += u64::from(count);
             count
@@ -131,14 +146,10 @@ mod tests {
     fn a_longer_round_trip_fetches_further_ahead_up_to_a_limit() {
         let ahead = |round_trip| {
             let now = Instant::now();
-            let mut throughput = Throughput::new(now);
+            let mut throughput = starting_at(now);
+            throughput.read_took(Duration::from_millis(round_trip), false);
             for second in [1, 2] {
-                throughput.measure(
-                    1000 * second,
-                    10,
-                    Duration::from_millis(round_trip),
-                    now + Duration::from_secs(second),
-                );
+                throughput.measure(1000 * second, 10, 1, now + Duration::from_secs(second));
             }
             throughput.fetch_count(0, 0, 1)
         };
@@ -146,8 +157,20 @@ mod tests {
     }
 
     #[test]
+    fn the_read_time_rises_in_steps_and_falls_at_once() {
+        let mut throughput = Throughput::default();
+        let mut read = |millis, may_block| {
+            throughput.read_took(Duration::from_millis(millis), may_block);
+            throughput.read_time.as_millis()
+        };
+        assert_eq!([read(5000, true), read(5, true), read(5000, true)], [5000, 5, 5]);
+        assert_eq!([30, 30, 30, 30, 6].map(|millis| read(millis, false)), [10, 20, 30, 30, 6]);
+        assert_eq!(throughput.round_trip(), Duration::from_millis(5));
+    }
+
+    #[test]
     fn several_fetchers_together_ask_for_the_room_there_is() {
-        let throughput = Throughput::new(Instant::now());
+        let throughput = Throughput::default();
         let mut asked = 0;
         let counts = [(); 5].map(|()| {
             let count = throughput.fetch_count(10, asked, 4);

@@ -7,8 +7,6 @@
 
 use super::reader::{ReadOutcome, Reader, SHORT_SLEEP};
 use super::rules::watcher_share;
-use super::throughput::Throughput;
-use crate::base::Instant;
 use crate::runner::model::Turn;
 use crate::runner::store::BoundedConnection;
 use crate::runner::worker::instance::Instance;
@@ -27,7 +25,6 @@ pub(crate) fn watch(
     shared_connection: &mut BoundedConnection,
 ) {
     let mut reader = Reader::new(instance, std::slice::from_ref(queue), consumer, shared_connection);
-    let mut throughput = Throughput::new(Instant::now());
     let intake = &queue.intake;
     let may_read =
         |reader: &mut Reader<'_>| intake.is_empty() && !intake.is_settler_busy() && reader.is_usable(QUEUE);
@@ -45,7 +42,7 @@ pub(crate) fn watch(
         while has_more
             && !has_read_share
             && may_read(&mut reader)
-            && let share @ 1.. = share(instance, queue, &mut throughput)
+            && let share @ 1.. = share(instance, queue)
         {
             has_read_share = intake.fetch_sizes().next() >= share;
             has_more = may_have_more(reader.read(&ONLY_TURN, share, None));
@@ -62,17 +59,17 @@ pub(crate) fn watch(
 ///
 /// The fetchers do not see this queue meanwhile. So it is 0 where the turns must decide: for long tasks, when the pool is full, and
 /// under strict priority.
-fn share(instance: &Instance, queue: &QueueState, throughput: &mut Throughput) -> u32 {
+fn share(instance: &Instance, queue: &QueueState) -> u32 {
     let Instance { pool, queues, settings, fetchers, store, .. } = instance;
     if settings.is_strict || store.reads_queues_together() || queue.intake.has_returned() {
         return 0;
     }
 
-    let round_trip = fetchers.round_trip();
-    throughput.measure(pool.finished(), pool.threads() as u64, round_trip, Instant::now());
+    let throughput = *fetchers.throughput();
+    let batch = settings.batch_for(throughput.round_trip());
     // Idle workers do not count, since a long task could take them. The room that fetchers have reserved does, since one of them
     // nearly always has all of it.
-    let room = throughput.fetch_count(pool.idle().min(0), 0, 1).min(settings.batch_for(round_trip));
+    let room = throughput.fetch_count(pool.idle().min(0), 0, 1).min(batch);
     let weight = |queue: &QueueState| queue.store.options.weight;
     watcher_share(room, weight(queue), queues.iter().map(weight))
 }
