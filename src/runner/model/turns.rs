@@ -29,10 +29,10 @@ pub(crate) struct FetchDemand {
     pub(crate) ready: Vec<usize>,
     /// Those that may be read now, but were empty at their last read.
     pub(crate) empty: Vec<usize>,
-    /// How many entries the queue with the highest weight may give.
-    pub(crate) longest_turn: u32,
+    /// Those whose cap on workers has no room for the whole fetch.
+    pub(crate) capped: Vec<usize>,
     /// How many entries the instance would now hold at most.
-    pub(crate) most_held: u64,
+    pub(crate) most_held: u32,
 }
 
 /// One queue's part in a fetch.
@@ -68,7 +68,8 @@ impl Turns {
     /// Orders the queues by when their next unfetched task is due. `at_hand` has each queue's number of fetched tasks that
     /// a free worker could start. The queues whose next task is `expected` keep their place.
     ///
-    /// A worker starts whatever is at hand. So a queue gives only what its weight allows beside the highest of the ready ones.
+    /// A worker starts whatever is at hand. So a queue gives only its part of what the instance holds, beside the highest weight
+    /// that could use all of that.
     pub(crate) fn plan_fetch(
         &mut self,
         demand: &FetchDemand,
@@ -87,11 +88,8 @@ impl Turns {
             (position, is_ready && !self.is_strict, weight, queue)
         });
 
-        let highest = self.highest_weight(&demand.ready);
-        let turn = |(queue, _)| Turn {
-            queue,
-            most: self.part_of(demand.longest_turn.into(), queue, highest) as u32,
-        };
+        let highest = self.highest_weight(demand.ready.iter().filter(|queue| !demand.capped.contains(queue)));
+        let turn = |(queue, _)| Turn { queue, most: self.part_of(demand.most_held, queue, highest) };
         order.into_iter().map(turn).collect()
     }
 
@@ -122,25 +120,25 @@ impl Turns {
     ///
     /// No queue stays ahead by more than its part of `most_held` tasks. Otherwise, after starting 1,000 short tasks during one
     /// fetch, it would wait for 1,000 long ones of another.
-    fn level(&mut self, with_tasks: &[usize], most_held: u64) {
+    fn level(&mut self, with_tasks: &[usize], most_held: u32) {
         let lowest = with_tasks.iter().map(|&queue| self.positions[queue]).min().unwrap_or(u128::MAX);
-        let highest = self.highest_weight(with_tasks);
+        let highest = self.highest_weight(with_tasks.iter());
         for queue in 0..self.positions.len() {
-            let longest_lead = self.stride(queue) * self.part_of(most_held, queue, highest);
+            let longest_lead = self.stride(queue) * u128::from(self.part_of(most_held, queue, highest));
             self.positions[queue] = self.positions[queue].saturating_sub(lowest).min(longest_lead);
         }
     }
 
-    fn highest_weight(&self, queues: &[usize]) -> u32 {
-        queues.iter().map(|&queue| self.weights[queue]).max().unwrap_or(0)
+    fn highest_weight<'a>(&self, queues: impl Iterator<Item = &'a usize>) -> u32 {
+        queues.map(|&queue| self.weights[queue]).max().unwrap_or(0)
     }
 
     /// How many tasks a queue starts while one with the `highest` weight starts `count`. It is rounded up, and at most `count`.
-    fn part_of(&self, count: u64, queue: usize, highest: u32) -> u128 {
+    fn part_of(&self, count: u32, queue: usize, highest: u32) -> u32 {
         let weight = self.weights[queue];
         // Under strict priority, a queue gets only what the higher ones leave, and then all of that.
         let highest = if self.is_strict { weight } else { weight.max(highest) };
-        (u128::from(count) * u128::from(weight)).div_ceil(highest.into())
+        (u64::from(count) * u64::from(weight)).div_ceil(highest.into()) as u32
     }
 
     /// A queue's place in the order after this many more starts. The lowest goes first.

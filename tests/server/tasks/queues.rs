@@ -94,6 +94,18 @@ fn a_fetch_from_several_queues_keeps_their_weights() {
     assert!(matches!(shares, [1080..=1320, 500..=700, 120..=280]), "{shares:?}");
 }
 
+/// The capped queue gives two tasks in each round trip, and the other one for each idle worker, or more.
+#[test]
+fn a_capped_queue_with_a_high_weight_does_not_slow_down_another() {
+    let (server, proxy) = distant_server();
+    proxy.delay(Duration::from_millis(3));
+    ["urgent", "queue"].iter().for_each(|queue| fill(&server.url(), queue, 1000));
+    let urgent = Queue::named("urgent").weight(1000).max_workers(2);
+    let (_runner, queues) = start(TaskRunner::builder(proxy.url(), "shop").workers(20).add_queue(urgent));
+    let [urgent, _, _] = shares(&queues, 1000);
+    assert!(urgent <= 250, "{urgent}");
+}
+
 /// Each slow task keeps its worker. Each urgent one adds another, so that their backlog lasts.
 #[test]
 fn a_burst_of_slow_tasks_gets_the_workers_only_by_its_weight() {

@@ -7,7 +7,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 
 fn demand(ready: &[usize], empty: &[usize]) -> FetchDemand {
-    FetchDemand { ready: ready.to_vec(), empty: empty.to_vec(), longest_turn: 60, most_held: 10 }
+    FetchDemand { ready: ready.to_vec(), empty: empty.to_vec(), capped: Vec::new(), most_held: 60 }
 }
 
 fn in_time(queue: usize) -> Startable {
@@ -36,7 +36,7 @@ fn queues_share_by_weight_and_an_empty_one_saves_up_no_turns() {
 
 #[test]
 fn a_queue_owes_no_more_than_the_instance_holds_and_nothing_once_all_are_empty() {
-    for (were_all_empty, owed) in [(true, 0), (false, 10)] {
+    for (were_all_empty, owed) in [(true, 0), (false, 60)] {
         let mut turns = Turns::new(vec![1, 1, 1], false);
         shares(&mut turns, &[0], 1000);
         if were_all_empty {
@@ -62,6 +62,13 @@ fn a_fetch_begins_with_the_queue_that_lacks_its_next_task_and_gives_each_its_wei
     };
     assert_eq!(plan(&[0, 1, 2], &[]), [(0, 10), (2, 30), (1, 60)]);
     assert_eq!(plan(&[0, 2], &[1]), [(0, 20), (2, 60), (1, 60)], "an empty queue holds back no other");
+}
+
+#[test]
+fn a_capped_queue_leaves_the_rest_of_a_fetch_to_lower_weights() {
+    let demand = FetchDemand { capped: vec![1], ..demand(&[0, 1, 2], &[]) };
+    let plan = Turns::new(vec![1, 100, 3], false).plan_fetch(&demand, &[0; 3], &[]);
+    assert_eq!(Vec::from_iter(plan.iter().map(|turn| (turn.queue, turn.most))), [(1, 60), (2, 60), (0, 20)]);
 }
 
 #[test]
@@ -152,8 +159,7 @@ impl Model {
         let mut room = self.most_held() - busy - self.at_hand.iter().sum::<usize>();
         if self.in_flight.is_none() && room > 0 {
             let (empty, ready) = (0..self.queues.len()).partition(|&index| self.queues[index].is_known_empty);
-            let demand =
-                FetchDemand { ready, empty, longest_turn: room as u32, most_held: self.most_held() as u64 };
+            let demand = FetchDemand { ready, empty, capped: Vec::new(), most_held: self.most_held() as u32 };
 
             let mut found = Vec::new();
             for turn in self.turns.plan_fetch(&demand, &self.at_hand, &[]) {

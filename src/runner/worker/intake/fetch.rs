@@ -102,17 +102,13 @@ impl<'a> Fetcher<'a> {
     fn next_step(&mut self, count: u32) -> FetchStep {
         let Instance { pool, queues, store, .. } = self.instance;
         let (ready, empty) = self.usable_queues(0..queues.len());
-        let demand = FetchDemand {
-            ready,
-            empty,
-            // With very short tasks, a turn covers a few milliseconds of work. Even a light queue then fills its read.
-            longest_turn: u32::try_from(self.throughput.least_room()).unwrap_or(u32::MAX).max(count),
-            most_held: self.throughput.ahead().saturating_add(pool.threads() as u64),
-        };
+        let capped = ready.iter().copied().filter(|&index| queues[index].room_for(count) < count).collect();
+        let most_held = u32::try_from(self.throughput.ahead() + pool.threads() as u64).unwrap_or(u32::MAX);
+        let demand = FetchDemand { ready, empty, capped, most_held };
 
         let plan = pool.plan_fetch(&demand);
         if !store.reads_queues_together() {
-            self.short_reads = plan.iter().filter(|turn| turn.most < demand.longest_turn).count() as u32;
+            self.short_reads = plan.iter().filter(|turn| turn.most < most_held).count() as u32;
         }
         next_fetch(plan, &demand.ready, |index| self.reader.since_read(index))
     }

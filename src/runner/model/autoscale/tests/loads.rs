@@ -245,7 +245,7 @@ impl SimulatedGroup {
         while self.running.len() + self.prefetched.len() < workers + self.setup.prefetch {
             let ready = (0..self.queues.len()).filter(|index| self.queues[*index].is_ready());
             let demand =
-                FetchDemand { ready: ready.collect(), most_held: workers as u64, ..FetchDemand::default() };
+                FetchDemand { ready: ready.collect(), most_held: workers as u32, ..FetchDemand::default() };
             self.turns.plan_fetch(&demand, &vec![0; self.queues.len()], &[]);
             let startable = demand.ready.into_iter().map(|queue| Startable { queue, has_waited_long: false });
             let Some(index) = self.turns.start(startable, |_| []) else { break };
