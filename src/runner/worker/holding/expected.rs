@@ -19,13 +19,13 @@ const HARMLESS_RUN: Duration = Duration::from_millis(100);
 pub(super) struct ExpectedTasks {
     /// Each queue that has expected a task, and when that is due.
     due: Vec<(usize, Instant)>,
-    /// For each queue, how long its latest run took.
+    /// For each queue, how long its latest run took. Until one has ended, its tasks count as long.
     run_times: Vec<Duration>,
 }
 
 impl ExpectedTasks {
     pub(super) fn new(queues: usize) -> Self {
-        Self { due: Vec::new(), run_times: vec![Duration::ZERO; queues] }
+        Self { due: Vec::new(), run_times: vec![LONGEST_NOTICE + LONGEST_DELAY; queues] }
     }
 
     /// A rate-limited task of this queue has started, and the limit allows the next after this time.
@@ -86,6 +86,13 @@ mod tests {
         assert!(!gives_way(50, 5, 0));
         assert!(!gives_way(400, 700, 0));
         assert!(gives_way(400, 700, 350));
+    }
+
+    #[test]
+    fn a_queue_gives_way_before_its_first_run_has_ended() {
+        let (mut expected, now) = (ExpectedTasks::new(2), Instant::now());
+        expected.next_allowed_in(LIMITED, LONGEST_NOTICE, now);
+        assert!(expected.delayed_by(BACKLOG, now).eq([LIMITED]));
     }
 
     #[test]
