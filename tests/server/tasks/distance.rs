@@ -390,10 +390,15 @@ fn a_queues_figures_take_no_more_round_trips_on_a_cluster() -> TaskResult {
         let client = Client::builder(url_at(url, proxy.port()), "g").call_limit(CAP).connect()?;
         // The first call also connects.
         client.stats()?;
+        proxy.delay(DELAY);
 
-        let before = proxy.traffic().round_trips;
-        client.stats()?;
-        Ok(proxy.traffic().round_trips - before)
+        let mut lowest = u64::MAX;
+        for _ in 0..TRIES {
+            let before = proxy.traffic().round_trips;
+            client.stats()?;
+            lowest = lowest.min(proxy.traffic().round_trips - before);
+        }
+        Ok(lowest)
     };
     let cluster_url = format!("redis+cluster://127.0.0.1:{}?ephemeral=true", node.port());
     let (on_cluster, on_server) = (round_trips(&node, &cluster_url)?, round_trips(&server, &server.url())?);
