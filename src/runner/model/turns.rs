@@ -29,7 +29,7 @@ pub(crate) struct FetchDemand {
     pub(crate) ready: Vec<usize>,
     /// Those that may be read now, but were empty at their last read.
     pub(crate) empty: Vec<usize>,
-    /// Those whose cap on workers has no room for the whole fetch.
+    /// The queues whose cap always leaves some workers to the others.
     pub(crate) capped: Vec<usize>,
     /// How many entries the instance would now hold at most.
     pub(crate) most_held: u32,
@@ -68,8 +68,7 @@ impl Turns {
     /// Orders the queues by when their next unfetched task is due. `at_hand` has each queue's number of fetched tasks that
     /// a free worker could start. The queues whose next task is `expected` keep their place.
     ///
-    /// A worker starts whatever is at hand. So a queue gives only its part of what the instance holds, beside the highest weight
-    /// that could use all of that.
+    /// A worker starts whatever is at hand. So a queue gives only its [part](Self::parts) of what the instance holds.
     pub(crate) fn plan_fetch(
         &mut self,
         demand: &FetchDemand,
@@ -77,8 +76,9 @@ impl Turns {
         expected: &[usize],
     ) -> Vec<Turn> {
         let with_tasks_at_hand = (0..at_hand.len()).filter(|&queue| at_hand[queue] > 0);
-        let with_tasks_to_come = demand.ready.iter().chain(expected).copied();
-        self.level(&Vec::from_iter(with_tasks_at_hand.chain(with_tasks_to_come)), demand.most_held);
+        let with_tasks = with_tasks_at_hand.chain(demand.ready.iter().chain(expected).copied());
+        let parts = self.parts(demand);
+        self.level(with_tasks, &demand.ready, &parts);
 
         let ready = demand.ready.iter().map(|&queue| (queue, true));
         let mut order = Vec::from_iter(ready.chain(demand.empty.iter().map(|&queue| (queue, false))));
@@ -87,10 +87,7 @@ impl Turns {
             let (position, weight, _) = self.rank(queue, at_hand[queue]);
             (position, is_ready && !self.is_strict, weight, queue)
         });
-
-        let highest = self.highest_weight(demand.ready.iter().filter(|queue| !demand.capped.contains(queue)));
-        let turn = |(queue, _)| Turn { queue, most: self.part_of(demand.most_held, queue, highest) };
-        order.into_iter().map(turn).collect()
+        order.into_iter().map(|(queue, _)| Turn { queue, most: parts[queue] }).collect()
     }
 
     /// The queues that are worth reading even into a full pool, the most urgent first: their next task is due before one that
@@ -118,27 +115,29 @@ impl Turns {
 
     /// Counts all positions from the lowest among the queues that have tasks. So a queue without any saves up no turns.
     ///
-    /// No queue stays ahead by more than its part of `most_held` tasks. Otherwise, after starting 1,000 short tasks during one
-    /// fetch, it would wait for 1,000 long ones of another.
-    fn level(&mut self, with_tasks: &[usize], most_held: u32) {
-        let lowest = with_tasks.iter().map(|&queue| self.positions[queue]).min().unwrap_or(u128::MAX);
-        let highest = self.highest_weight(with_tasks.iter());
-        for queue in 0..self.positions.len() {
-            let longest_lead = self.stride(queue) * u128::from(self.part_of(most_held, queue, highest));
-            self.positions[queue] = self.positions[queue].saturating_sub(lowest).min(longest_lead);
+    /// No queue stays ahead by more than its part. Otherwise, after starting 1,000 short tasks during one fetch, it would wait for
+    /// 1,000 long ones of another. A `ready` one pulls the last queues along instead, which keeps the order of those in between.
+    fn level(&mut self, with_tasks: impl Iterator<Item = usize>, ready: &[usize], parts: &[u32]) {
+        let leads =
+            Vec::from_iter((0..parts.len()).map(|queue| self.stride(queue) * u128::from(parts[queue])));
+        let lowest = with_tasks.map(|queue| self.positions[queue]).min().unwrap_or(u128::MAX);
+        let pulled = ready.iter().map(|&queue| self.positions[queue].saturating_sub(leads[queue]));
+        let zero = pulled.fold(lowest, u128::max);
+        for (position, lead) in self.positions.iter_mut().zip(leads) {
+            *position = position.saturating_sub(zero).min(lead);
         }
     }
 
-    fn highest_weight<'a>(&self, queues: impl Iterator<Item = &'a usize>) -> u32 {
-        queues.map(|&queue| self.weights[queue]).max().unwrap_or(0)
-    }
-
-    /// How many tasks a queue starts while one with the `highest` weight starts `count`. It is rounded up, and at most `count`.
-    fn part_of(&self, count: u32, queue: usize, highest: u32) -> u32 {
-        let weight = self.weights[queue];
+    /// How many tasks each queue starts while the heaviest backlog that can use all workers starts `most_held`. It is rounded up,
+    /// and at most `most_held`.
+    fn parts(&self, demand: &FetchDemand) -> Vec<u32> {
         // Under strict priority, a queue gets only what the higher ones leave, and then all of that.
-        let highest = if self.is_strict { weight } else { weight.max(highest) };
-        (u64::from(count) * u64::from(weight)).div_ceil(highest.into()) as u32
+        let backlogs = demand.ready.iter().filter(|queue| !self.is_strict && !demand.capped.contains(queue));
+        let highest = backlogs.map(|&queue| self.weights[queue]).max().unwrap_or(0);
+        let part = |&weight: &u32| {
+            (u64::from(demand.most_held) * u64::from(weight)).div_ceil(weight.max(highest).into()) as u32
+        };
+        self.weights.iter().map(part).collect()
     }
 
     /// A queue's place in the order after this many more starts. The lowest goes first.

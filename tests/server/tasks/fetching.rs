@@ -79,7 +79,7 @@ fn fetches_grow_when_a_nearby_server_becomes_distant() -> TaskResult {
     fixture.wait_until_empty();
 
     proxy.delay(Duration::from_millis(25));
-    let commands = fixture.server.monitor(CAP);
+    let commands = fixture.server.monitor(BULK_CAP);
     fixture.fill(1500);
     fixture.wait_until_empty();
     fixture.server.command(&["ECHO", "drained"]);

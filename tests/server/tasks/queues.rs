@@ -101,7 +101,8 @@ fn a_capped_queue_with_a_high_weight_does_not_slow_down_another() {
     proxy.delay(Duration::from_millis(3));
     ["urgent", "queue"].iter().for_each(|queue| fill(&server.url(), queue, 1000));
     let urgent = Queue::named("urgent").weight(1000).max_workers(2);
-    let (_runner, queues) = start(TaskRunner::builder(proxy.url(), "shop").workers(20).add_queue(urgent));
+    let builder = TaskRunner::builder(proxy.url(), "shop").call_limit(CAP);
+    let (_runner, queues) = start(builder.workers(20).add_queue(urgent));
     let [urgent, _, _] = shares(&queues, 1000);
     assert!(urgent <= 250, "{urgent}");
 }

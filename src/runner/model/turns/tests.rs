@@ -46,6 +46,20 @@ fn a_queue_owes_no_more_than_the_instance_holds_and_nothing_once_all_are_empty()
     }
 }
 
+/// The third queue falls ever further behind. The tasks are long, so each start follows a fetch.
+#[test]
+fn a_queue_that_cannot_use_its_share_does_not_change_those_of_the_others() {
+    let capped = FetchDemand { capped: vec![2], ..demand(&[0, 1, 2], &[]) };
+    for (demand, expected) in [(demand(&[0, 1], &[2]), &[2][..]), (capped, &[])] {
+        let (mut turns, mut shares) = (Turns::new(vec![3, 1, 1000], false), [0; 2]);
+        for _ in 0..1000 {
+            turns.plan_fetch(&demand, &[0; 3], expected);
+            shares[turns.start([0, 1].map(in_time).into_iter(), |_| []).expect("a queue")] += 1;
+        }
+        assert_eq!(shares, [750, 250]);
+    }
+}
+
 #[test]
 fn in_strict_order_the_highest_weight_goes_first() {
     let mut turns = Turns::new(vec![1, 6, 3], true);

@@ -35,7 +35,7 @@ pub(crate) fn fetch(instance: &Instance, consumer: &str, shared_connection: &mut
         };
 
         let count = reservation.count;
-        match fetcher.next_step(count) {
+        match fetcher.next_step() {
             FetchStep::Sleep => fetcher.sleep(),
             FetchStep::Block(empty) => fetcher.wait_for_entries(&empty, count),
             FetchStep::Turns(order) => {
@@ -57,7 +57,7 @@ pub(crate) fn assist(instance: &Instance, consumer: &str, shared_connection: &mu
     while fetchers.assistant.wait(stopping, Duration::MAX) {
         while !stopping.is_set()
             && let Some((reservation, true)) = fetcher.reserve()
-            && let FetchStep::Turns(order) = fetcher.next_step(reservation.count)
+            && let FetchStep::Turns(order) = fetcher.next_step()
         {
             fetcher.take_turns(&order, reservation.count);
         }
@@ -98,12 +98,15 @@ impl<'a> Fetcher<'a> {
         Some((reservation, is_assisted))
     }
 
-    /// Plans a fetch of up to `count` entries.
-    fn next_step(&mut self, count: u32) -> FetchStep {
+    /// Plans the next fetch.
+    fn next_step(&mut self) -> FetchStep {
         let Instance { pool, queues, store, .. } = self.instance;
         let (ready, empty) = self.usable_queues(0..queues.len());
-        let capped = ready.iter().copied().filter(|&index| queues[index].room_for(count) < count).collect();
-        let most_held = u32::try_from(self.throughput.ahead() + pool.threads() as u64).unwrap_or(u32::MAX);
+        let workers = pool.threads() as u32;
+        let is_capped =
+            |&index: &usize| queues[index].store.options.max_workers.is_some_and(|cap| cap < workers);
+        let capped = (0..queues.len()).filter(is_capped).collect();
+        let most_held = u32::try_from(self.throughput.ahead()).unwrap_or(u32::MAX).saturating_add(workers);
         let demand = FetchDemand { ready, empty, capped, most_held };
 
         let plan = pool.plan_fetch(&demand);

@@ -1,17 +1,17 @@
 //! How many entries to fetch ahead of the workers.
 //!
-//! The pool should hold as many waiting entries as the workers finish in one *window*: `FETCH_AHEAD` plus two round
-//! trips. Then they do not run out during a fetch. The *room* is how many entries are missing for that and for the idle
+//! The pool should hold as many waiting entries as the workers finish in one *window*: `FETCH_AHEAD` plus the time of two
+//! reads. Then they do not run out during a fetch. The *room* is how many entries are missing for that and for the idle
 //! workers.
 
 use std::time::Duration;
 
 use crate::base::Instant;
 
-/// How far ahead entries are fetched, besides two round trips: a moment in which a busy machine runs other threads.
+/// How far ahead entries are fetched, besides two reads: a moment in which a busy machine runs other threads.
 const FETCH_AHEAD: Duration = Duration::from_millis(20);
-/// With a longer round trip, fetched entries would wait until they are handed back.
-const LONGEST_ROUND_TRIP: Duration = Duration::from_millis(100);
+/// With a longer read, fetched entries would wait until they are handed back.
+const LONGEST_READ: Duration = Duration::from_millis(100);
 
 /// How fast the server delivers entries, and the workers finish them.
 #[derive(Clone, Copy, Debug, Default)]
@@ -45,7 +45,7 @@ impl Throughput {
     /// Updates the estimate of how many entries the workers finish in one window. `finished` is their total since the
     /// start, and a round of turns takes this many `reads`.
     pub(super) fn measure(&mut self, finished: u64, workers: u64, reads: u32, now: Instant) {
-        let window = FETCH_AHEAD + 2 * (self.read_time * reads).min(LONGEST_ROUND_TRIP);
+        let window = FETCH_AHEAD + 2 * (self.read_time * reads).min(LONGEST_READ);
         let period = now.saturating_duration_since(*self.measured_at.get_or_insert(now));
         let count = finished.saturating_sub(self.finished);
 
