@@ -29,7 +29,7 @@ pub(crate) struct FetchDemand {
     pub(crate) ready: Vec<usize>,
     /// Those that may be read now, but were empty at their last read.
     pub(crate) empty: Vec<usize>,
-    /// The queues whose cap always leaves some workers to the others.
+    /// The ready ones whose cap is below `most_held`. A cap also counts waiting entries, so they cannot keep all workers busy.
     pub(crate) capped: Vec<usize>,
     /// How many entries the instance would now hold at most.
     pub(crate) most_held: u32,
@@ -75,10 +75,8 @@ impl Turns {
         at_hand: &[usize],
         expected: &[usize],
     ) -> Vec<Turn> {
-        let with_tasks_at_hand = (0..at_hand.len()).filter(|&queue| at_hand[queue] > 0);
-        let with_tasks = with_tasks_at_hand.chain(demand.ready.iter().chain(expected).copied());
         let parts = self.parts(demand);
-        self.level(with_tasks, &demand.ready, &parts);
+        self.level(demand, at_hand, expected, &parts);
 
         let ready = demand.ready.iter().map(|&queue| (queue, true));
         let mut order = Vec::from_iter(ready.chain(demand.empty.iter().map(|&queue| (queue, false))));
@@ -113,16 +111,25 @@ impl Turns {
         Some(before_last_start.filter(|queue| self.is_strict || awaited.contains(queue)).collect())
     }
 
-    /// Counts all positions from the lowest among the queues that have tasks. So a queue without any saves up no turns.
+    /// Counts all positions from the lowest among the queues that have tasks. So one without any is at best level with that.
     ///
     /// No queue stays ahead by more than its part. Otherwise, after starting 1,000 short tasks during one fetch, it would wait for
-    /// 1,000 long ones of another. A `ready` one pulls the last queues along instead, which keeps the order of those in between.
-    fn level(&mut self, with_tasks: impl Iterator<Item = usize>, ready: &[usize], parts: &[u32]) {
+    /// 1,000 long ones of another.
+    fn level(&mut self, demand: &FetchDemand, at_hand: &[usize], expected: &[usize], parts: &[u32]) {
+        let FetchDemand { ready, capped, .. } = demand;
         let leads =
             Vec::from_iter((0..parts.len()).map(|queue| self.stride(queue) * u128::from(parts[queue])));
-        let lowest = with_tasks.map(|queue| self.positions[queue]).min().unwrap_or(u128::MAX);
-        let pulled = ready.iter().map(|&queue| self.positions[queue].saturating_sub(leads[queue]));
-        let zero = pulled.fold(lowest, u128::max);
+        let has_tasks =
+            |queue: &usize| at_hand[*queue] > 0 || ready.contains(queue) || expected.contains(queue);
+        let lowest = (0..parts.len()).filter(has_tasks).map(|queue| self.positions[queue]).min();
+
+        // A capped or rate-limited queue may lag for ever, and cutting all other leads would then erase their order. So it is pulled
+        // along, but no further than the last queue that can catch up.
+        let excess = ready.iter().map(|&queue| self.positions[queue].saturating_sub(leads[queue])).max();
+        let can_catch_up = ready.iter().filter(|queue| !capped.contains(queue) && !expected.contains(queue));
+        let pulled = can_catch_up.map(|&queue| self.positions[queue]).fold(excess.unwrap_or(0), u128::min);
+
+        let zero = lowest.unwrap_or(u128::MAX).max(pulled);
         for (position, lead) in self.positions.iter_mut().zip(leads) {
             *position = position.saturating_sub(zero).min(lead);
         }

@@ -94,7 +94,7 @@ fn a_fetch_from_several_queues_keeps_their_weights() {
     assert!(matches!(shares, [1080..=1320, 500..=700, 120..=280]), "{shares:?}");
 }
 
-/// The capped queue gives two tasks in each round trip, and the other one for each idle worker, or more.
+/// In each round trip, the capped queue gives two tasks. The other gives at least one for each idle worker.
 #[test]
 fn a_capped_queue_with_a_high_weight_does_not_slow_down_another() {
     let (server, proxy) = distant_server();

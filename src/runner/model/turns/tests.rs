@@ -60,6 +60,16 @@ fn a_queue_that_cannot_use_its_share_does_not_change_those_of_the_others() {
     }
 }
 
+/// As when two fetchers read it at the same time.
+#[test]
+fn a_backlog_that_is_too_far_ahead_frees_no_other_of_its_lead() {
+    let mut turns = Turns::new(vec![6, 1, 1], false);
+    for (queue, starts) in [(1, 20), (2, 10)] {
+        (0..starts).for_each(|_| _ = turns.start([in_time(queue)].into_iter(), |_| []));
+    }
+    assert_eq!(shares(&mut turns, &[0, 1, 2], 60), [60, 0, 0]);
+}
+
 #[test]
 fn in_strict_order_the_highest_weight_goes_first() {
     let mut turns = Turns::new(vec![1, 6, 3], true);

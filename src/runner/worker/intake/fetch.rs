@@ -102,11 +102,9 @@ impl<'a> Fetcher<'a> {
     fn next_step(&mut self) -> FetchStep {
         let Instance { pool, queues, store, .. } = self.instance;
         let (ready, empty) = self.usable_queues(0..queues.len());
-        let workers = pool.threads() as u32;
-        let is_capped =
-            |&index: &usize| queues[index].store.options.max_workers.is_some_and(|cap| cap < workers);
-        let capped = (0..queues.len()).filter(is_capped).collect();
-        let most_held = u32::try_from(self.throughput.ahead()).unwrap_or(u32::MAX).saturating_add(workers);
+        let most_held = u32::try_from(self.throughput.ahead() + pool.threads() as u64).unwrap_or(u32::MAX);
+        let cap = |index: usize| queues[index].store.options.max_workers.unwrap_or(u32::MAX);
+        let capped = ready.iter().copied().filter(|&index| cap(index) < most_held).collect();
         let demand = FetchDemand { ready, empty, capped, most_held };
 
         let plan = pool.plan_fetch(&demand);
