@@ -117,6 +117,13 @@ fn on_a_cluster_1000_keys_keep_their_order_while_processes_are_killed() {
 #[test]
 fn through_graceful_stops_and_planned_failovers_1000_keys_keep_their_order_and_no_run_is_repeated() {
     let cluster = Cluster::start();
+    // Within four node timeouts of its last election, a replica starts no other. Its failover then fails, and blocks writes for 5 s.
+    for index in 0..9 {
+        assert_eq!(
+            cluster.node(index).command(&["CONFIG", "SET", "cluster-node-timeout", "1000"]).text(),
+            "OK"
+        );
+    }
     let repeated = check_order(
         cluster.url(),
         || primary_of_queue(&cluster),
