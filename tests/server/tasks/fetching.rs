@@ -84,8 +84,10 @@ fn fetches_grow_when_a_nearby_server_becomes_distant() -> TaskResult {
     fixture.wait_until_empty();
     fixture.server.command(&["ECHO", "drained"]);
     let until_drained = commands.take_while(|line| !line.contains("drained"));
-    let fetches = until_drained.filter(|line| line.contains("XREADGROUP")).count();
-    assert!(fetches <= 100, "{fetches}");
+    // Only a large fetch takes the script, which reads in steps.
+    let small_fetches =
+        until_drained.filter(|line| line.contains(r#""XREADGROUP""#) && !line.contains(" lua]")).count();
+    assert!((1..=100).contains(&small_fetches), "{small_fetches}");
     Ok(())
 }
 

@@ -94,17 +94,19 @@ fn a_fetch_from_several_queues_keeps_their_weights() {
     assert!(matches!(shares, [1080..=1320, 500..=700, 120..=280]), "{shares:?}");
 }
 
-/// In each round trip, the capped queue gives two tasks. The other gives at least one for each idle worker.
+/// A cap limits what its queue gives in each round trip, even if it is above the number of workers.
 #[test]
 fn a_capped_queue_with_a_high_weight_does_not_slow_down_another() {
-    let (server, proxy) = distant_server();
-    proxy.delay(Duration::from_millis(3));
-    ["urgent", "queue"].iter().for_each(|queue| fill(&server.url(), queue, 1000));
-    let urgent = Queue::named("urgent").weight(1000).max_workers(2);
-    let builder = TaskRunner::builder(proxy.url(), "shop").call_limit(CAP);
-    let (_runner, queues) = start(builder.workers(20).add_queue(urgent));
-    let [urgent, _, _] = shares(&queues, 1000);
-    assert!(urgent <= 250, "{urgent}");
+    for (cap, most_urgent) in [(2, 250), (25, 600)] {
+        let (server, proxy) = distant_server();
+        proxy.delay(Duration::from_millis(3));
+        ["urgent", "queue"].iter().for_each(|queue| fill(&server.url(), queue, 1000));
+        let urgent = Queue::named("urgent").weight(1000).max_workers(cap);
+        let builder = TaskRunner::builder(proxy.url(), "shop").call_limit(CAP);
+        let (_runner, queues) = start(builder.workers(20).add_queue(urgent));
+        let [urgent, _, _] = shares(&queues, 1000);
+        assert!(urgent <= most_urgent, "with a cap of {cap}: {urgent}");
+    }
 }
 
 /// Each slow task keeps its worker. Each urgent one adds another, so that their backlog lasts.
