@@ -17,7 +17,9 @@ use harness::{
     Admin, CAP, Campaign, Proxy, Replicas, Reply, Server, eventually, in_own_process, unique_group,
     wait_until,
 };
-use taskrunner::election::{Elector, ErrorKind, Event, LeaseStore, MemoryStore, Reason, Strict, inspect};
+use taskrunner::election::{
+    Elector, ErrorKind, Event, LeaseStore, MemoryStore, Reason, RedisStore, Strict, inspect,
+};
 
 #[track_caller]
 fn next_leader(events: &Receiver<Event>, id: &str) -> Option<u64> {
@@ -87,6 +89,25 @@ fn a_foreign_holder_that_renews_keeps_the_lease_and_hands_it_over_by_its_release
     assert!(go.release());
     leads(&elector);
     assert!(!go.renew() && !go.release(), "late commands change nothing");
+}
+
+#[test]
+fn a_group_named_after_gos_key_shares_its_lease_unless_it_has_a_prefix() {
+    const OPTS_KEY: &str = "my-app-coordinator";
+    // Go's lease is `taskrunner:leader:` and the SHA-1 of `Opts.Key` in base32.
+    const GO_LEASE: &str = "taskrunner:leader:ECOIULZN7TPW3JFMC3LZ42VJAEOWE6U4";
+    let server = Server::start();
+    let mut go = GoInstance::new(server.admin(), GO_LEASE, "go", LONG);
+    assert!(go.acquire());
+    let store = RedisStore::open(&server.url()).expect("a good URL");
+
+    let follower = Elector::builder(store.clone(), OPTS_KEY).start().expect("good options");
+    next_leader(&follower.events(), "go");
+    assert!(!follower.is_leader());
+
+    let prefixed = Elector::builder(store.with_lease_prefix(""), OPTS_KEY).start().expect("good options");
+    leads(&prefixed);
+    assert!(go.renew(), "Go leads too");
 }
 
 #[test]
