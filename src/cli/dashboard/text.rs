@@ -9,7 +9,7 @@ pub(crate) use crate::cli::output::indent::indented;
 pub(crate) use crate::election::instance_name;
 pub(crate) use crate::runner::text::task_name;
 
-/// What the runner's own errors say before they describe a payload. Those that 0.1.10 has stored go on to quote it.
+/// What the runner's own errors say before they describe a payload. In formats up to 15, they go on to quote it.
 const BEFORE_QUOTES: [&str; 2] = [crate::runner::text::UNREADABLE_PAYLOAD, "could not read the entry"];
 
 /// With thousands separators.

@@ -49,9 +49,6 @@ fn run_due(term: &mut LeaderTerm<'_>, planner: &mut SchedulePlanner, now: u64) -
     let began = Instant::now();
     loop {
         let due = term.session.schedules().read_stored_due(now)?;
-        if !due.leaders.contains(&term.fence.token) {
-            term.session.schedules().note_stored_leader(&term.fence)?;
-        }
         if due.schedules.is_empty() {
             return Ok(due.first_score.unwrap_or(u64::MAX));
         }

@@ -458,7 +458,7 @@ fn an_occurrence_is_missed_after_a_crash_or_between_terms_but_not_in_a_term_that
 
 #[test]
 #[ignore = "needs a server"]
-fn a_leader_inherits_the_occurrences_of_a_stored_schedule_and_notes_its_token() {
+fn a_leader_inherits_the_occurrences_of_a_stored_schedule() {
     let mut succession = Succession::new("stopped", "skip");
     let server = &succession.server;
     let keys = &succession.leader.chores.store.keys;
@@ -470,8 +470,6 @@ fn a_leader_inherits_the_occurrences_of_a_stored_schedule_and_notes_its_token() 
     succession.scheduler.declared.reconciled_at = None;
 
     assert_eq!(succession.dispatched(), [2, 3, 6]);
-    let token = succession.leader.leadership.token().to_string();
-    assert_eq!(succession.server.command(&["HGET", &hash, "leaders"]).text(), token);
 }
 
 #[test]

@@ -126,7 +126,7 @@ impl Registry {
         let options = self.queues.get(name)?.options.as_ref()?;
         Some(Retention {
             max_age: options.dead_max_age_ms.map(Duration::from_millis),
-            // 0.1.10 and earlier stored the default with a count that nobody had asked for.
+            // Formats up to 15 store the default with a count that nobody had asked for.
             max_count: options.dead_max_count.filter(|_| !options.spares_format_1),
             spares_format_1: options.spares_format_1,
         })

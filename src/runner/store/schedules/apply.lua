@@ -48,9 +48,8 @@ end
 local function apply_schedule(pass, name, definition)
   if definition then activate(pass, name, definition) else retire(pass, name) end
 
-  local values = pass.schedules.values
-  local written = values.timing[name] and pack_written(values.declared[name])
-  put(pass.declarations, 'written', name, written)
+  local exists = pass.schedules.values.timing[name]
+  put(pass.declarations, 'written', name, exists and FLAG_SET)
 end
 
 -- Reads the schedules with these names, applies their definitions, and saves the changes. `definitions` is by name.

@@ -3,7 +3,7 @@
 --
 --   instance:<id>     `<started at> <last declared at> <the SHA-1 of its set, or 'stopped'>`, with times in Unix ms
 --   set:<SHA-1>       a set as JSON: `{name: definition}`
---   written:<name>    marks a schedule that exists, retired or not. `pack_written` has its value.
+--   written:<name>    marks a schedule that exists, retired or not. Nothing reads its value.
 --   applied:          a note on when the declarations were last applied, as JSON:
 --                       at       that time in Unix µs
 --                       ranking  the SHA-1s of the sets that counted, the winning one first
@@ -18,7 +18,7 @@ local STOPPED = 'stopped'
 
 -- Every instance declares once a minute, so a live one's declaration is at most this old.
 local RECENT_MS = 75000
--- For how long the hash outlasts a write. 0.1.10 takes its fast path only while more than a day is left.
+-- For how long the hash outlasts a write.
 local DECLARATIONS_LAST_MS = 90000000
 
 local function instance_field(id) return 'instance:' .. id end
@@ -78,10 +78,6 @@ local function put_definition(schedules, name, definition, now)
   put(schedules, 'message', name, message)
   return restarts
 end
-
--- Returns the value of a field `written`: 40 unused digits, a space, and the schedule's field `declared` unless it is retired.
--- Only 0.1.10 reads this value. It takes a schedule whose `declared` differs for one that another program has declared.
-local function pack_written(declared_at) return string.rep('0', 40) .. ' ' .. (declared_at or '') end
 
 -- Writes the changes in the drafts of both hashes, if there are any.
 local function save_drafts(schedules, declarations)

@@ -19,7 +19,7 @@
 --
 -- Two fields belong to no schedule:
 --   stored    the *marker*: 1 in the hash of the declared schedules, while the queue has stored ones
---   leaders   in the hash of the stored schedules, the tokens of the last leaders that ran them: newest first, with spaces between
+--   leaders   in the hash of the stored schedules; left by formats 11 to 16. It is deleted with the last schedule.
 --#include "../../../lua/time.lua"
 
 local MARKER_FIELD = 'stored'
@@ -125,14 +125,4 @@ local function leave_trace(hash, name, claim)
   local trace = table.concat({claim, done, version, paused, timing}, ' ')
   redis.call('HSET', hash, trace_field(name), trace)
   return trace
-end
-
--- Adds a token to those of the last leaders, and keeps only the newest `max_count`.
-local function add_leader(hash, token, max_count)
-  local earlier_tokens = redis.call('HGET', hash, LEADERS_FIELD) or ''
-  local tokens = {token}
-  for earlier in string.gmatch(earlier_tokens, '%d+') do
-    if #tokens < max_count then table.insert(tokens, earlier) end
-  end
-  redis.call('HSET', hash, LEADERS_FIELD, table.concat(tokens, ' '))
 end

@@ -1,7 +1,7 @@
 -- Reads the first stored schedules in a range of an index.
 -- KEYS: stored schedules, one of their indexes.
 -- ARGV: the start and the end of the range, BYSCORE or BYLEX, how many to read, after how many bytes to stop.
--- Returns a list with the fields and then the name of each schedule; the lowest score in the index; and the last leaders.
+-- Returns a list with the fields and then the name of each schedule, and the lowest score in the index.
 --#include "../../../lua/time.lua"
 --#include "../includes/scores.lua"
 --#include "fields.lua"
@@ -26,6 +26,4 @@ for i, name in ipairs(names) do
   if bytes_left <= 0 then break end
 end
 
-local lowest_score = read_lowest_score()
-local leaders = redis.call('HMGET', schedules, LEADERS_FIELD)[1]
-return {rows, lowest_score, leaders}
+return {rows, read_lowest_score()}

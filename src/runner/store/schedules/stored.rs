@@ -1,8 +1,6 @@
 //! The schedules that clients have set in one queue. There can be too many to read them all, so they have two indexes.
 //!
 //! - `fields.lua` describes their hash.
-//! - Its field `leaders` has the tokens of the last leaders that ran them. Only 0.1.10 needs it, which otherwise counts the
-//!   occurrences of a handover as missed.
 //! - `stored-due` scores each name by when the leader looks at it next. `done` alone decides what is due, so a score that is
 //!   too early only costs a look. `NEVER_DUE_SCORE` and `PAUSED_SCORE` come after all times.
 //! - `stored-names` sorts the names, for listings.
@@ -24,7 +22,6 @@ use crate::schedule::ScheduleTiming;
 
 const SET_STORED: Script = script!("schedules/set_stored");
 const READ_STORED: Script = script!("schedules/read_stored");
-const NOTE_LEADER: Script = script!("schedules/note_stored_leader");
 const POSTPONE_STORED: Script = script!("schedules/postpone_stored");
 const REMOVE_STORED: Script = script!("schedules/remove_stored");
 
@@ -38,8 +35,6 @@ pub(crate) struct StoredRange {
     pub(crate) schedules: Vec<ScheduleRecord>,
     /// The lowest score in the whole index.
     pub(crate) first_score: Option<u64>,
-    /// The tokens of the last leaders that ran the stored schedules.
-    pub(crate) leaders: Vec<String>,
 }
 
 #[derive(PartialEq)]
@@ -118,14 +113,6 @@ impl ScheduleStore<'_> {
             fence.send(&mut self.session, &key, &eval, || format!("postpone schedules in {index:?}"))?;
         }
         Ok(())
-    }
-
-    /// Records that this leader runs the stored schedules.
-    pub(crate) fn note_stored_leader(&mut self, fence: &ChoreFence<'_>) -> Result<(), ChoreError> {
-        let key = self.session.keys.schedules();
-        let hash = self.session.keys.stored_schedules();
-        let eval = fence.eval(NOTE_LEADER, &[&key, &hash]);
-        fence.send(&mut self.session, &key, &eval, || format!("record the leader in {hash:?}")).map(drop)
     }
 
     pub(super) fn read_stored(&mut self, name: &str) -> Result<Option<ScheduleRecord>, Error> {
@@ -210,11 +197,10 @@ pub(super) fn name_is_declared(verb: &str, name: &str, queue: &QueueStore) -> Er
 }
 
 fn parse_range(reply: Value) -> Option<StoredRange> {
-    let [rows, first_score, leaders] = array(reply)?;
+    let [rows, first_score] = array(reply)?;
     Some(StoredRange {
         schedules: list(rows)?.into_iter().map(parse_row).collect::<Option<_>>()?,
         first_score: unsigned(&first_score),
-        leaders: text(&leaders).unwrap_or_default().split_whitespace().map(str::to_owned).collect(),
     })
 }
 

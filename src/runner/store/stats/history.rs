@@ -5,8 +5,8 @@
 //! - `hour:0` to `hour:59`, `day:0` to `day:143`: Rings with steps of one and ten minutes:
 //!   `<start in Unix s> <succeeded> <failed> [<depth>]`.
 //! - `average`: `<run time in µs> <weight>`.
-//! - `rounds`: The run time in `average`, which only 0.1.10 reads, and then the last three or four rounds of runs, newest first
-//!   and comma-separated: `<first report in Unix ms> <runs> <total µs>`. `averages.lua` defines a round.
+//! - `rounds`: The last three or four rounds of runs, newest first, each as `,<first report in Unix ms> <runs> <total µs>`.
+//!   Readers ignore what precedes the first comma. `averages.lua` defines a round.
 //! - `task:<name>`: The last six ten-minute steps with runs, newest first and comma-separated:
 //!   `<start> <succeeded> <failed> <runs> <total µs> <longest success in µs> <last success in Unix s, or 0>`.
 //! - `expired:<name>`, `replaced:<name>`: The same steps for tasks that were dropped: `<start> <count>`.

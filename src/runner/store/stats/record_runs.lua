@@ -73,12 +73,12 @@ local function add_to_averages(runs, micros)
   local run_time = digits((average.micros * average.weight + micros) / weight)
   add_to_rounds(rounds, runs, micros)
 
-  local parts = {run_time}
+  local parts = {}
   for _, round in ipairs(rounds) do
-    table.insert(parts, string.format('%.0f %.0f %.0f', round.at, round.runs, round.micros))
+    table.insert(parts, string.format(',%.0f %.0f %.0f', round.at, round.runs, round.micros))
   end
   redis.call('HSET', history, 'average', run_time .. ' ' .. digits(math.min(weight, MAX_WEIGHT)),
-    'rounds', table.concat(parts, ','))
+    'rounds', table.concat(parts))
 end
 
 local tasks, totals = {}, {0, 0, 0, 0}
