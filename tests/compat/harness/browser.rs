@@ -5,11 +5,13 @@
 
 use harness::eventually;
 
-use super::LIMIT;
 use super::http::{Response, http_with};
+use super::{LIMIT, wait_for};
 
 pub(crate) struct Browser {
     address: String,
+    /// Empty, unless a secret has signed in.
+    directory: String,
     cookie: Option<String>,
 }
 
@@ -21,7 +23,20 @@ pub(crate) struct Page {
 
 impl Browser {
     pub(crate) fn new(address: &str) -> Self {
-        Self { address: address.to_owned(), cookie: None }
+        Self { address: address.to_owned(), directory: String::new(), cookie: None }
+    }
+
+    /// Waits for the address in the dashboard's output, and signs in with its secret, as a browser's script does.
+    #[track_caller]
+    pub(crate) fn follow_printed_address(&mut self, output: impl Fn() -> String) {
+        let secret = wait_for(|| Some(output().split_once("#secret=")?.1.split_once('\n')?.0.to_owned()));
+        let form = format!("password={secret}");
+        // The session is limited to a directory, to which the form is passed on.
+        let passed_on = self.send("POST", "", &form);
+        let target = passed_on.header("Location").expect("a redirect");
+        self.directory = format!("{}/", target.split('/').nth(1).expect("a directory"));
+        let response = self.send("POST", "", &form);
+        self.keep_cookie(&response);
     }
 
     /// Loads a page until it has this status and contains the text. A busy machine can cause an error page.
@@ -74,10 +89,14 @@ impl Browser {
         let mut fields: Vec<_> = kept.map(|(name, value)| format!("{name}={}", encode(&value))).collect();
         fields.extend(typed.iter().map(|field| (*field).to_owned()));
         let response = self.send("POST", &action, &fields.join("&"));
+        self.keep_cookie(&response);
+        response
+    }
+
+    fn keep_cookie(&mut self, response: &Response) {
         if let Some(cookie) = response.header("Set-Cookie").and_then(|cookie| cookie.split(';').next()) {
             self.cookie = Some(format!("Cookie: {cookie}"));
         }
-        response
     }
 
     /// Returns the address in the first matching tag, and the markup from there to the next such tag.
@@ -97,7 +116,8 @@ impl Browser {
     fn send(&self, method: &str, page: &str, body: &str) -> Response {
         let mut headers = Vec::from_iter(self.cookie.as_deref());
         headers.extend((method == "POST").then_some("Content-Type: application/x-www-form-urlencoded"));
-        http_with(&self.address, &format!("{method} /{}", page.trim_start_matches("./")), &headers, body)
+        let request = format!("{method} /{}{}", self.directory, page.trim_start_matches("./"));
+        http_with(&self.address, &request, &headers, body)
     }
 }
 

@@ -7,6 +7,7 @@ use taskrunner::election::{
     Elector, GroupKind, Reason, RunLog, RunOutcome, Shards, Strict, TermEnd, group_status, groups, history,
     inspect, inspect_shards, once_per,
 };
+use taskrunner::runner::ProblemKind;
 
 use super::{CAP, Fixture, HOUR, sorted};
 
@@ -23,7 +24,7 @@ pub(super) fn the_lease_is_respected_and_the_next_token_is_greater(fixture: Fixt
     follower.stop().expect("a clean stop");
 
     // The lease ends. The next elector has never seen its token.
-    assert_eq!(redis.server.command(&["DEL", follower.key()]).int(), 1);
+    redis.expire(follower.key());
     assert!(start().wait_for_leadership(CAP).expect("the lease is free").token() > stored);
 }
 
@@ -79,8 +80,8 @@ pub(super) fn a_parked_lease_and_its_longest_ttl_are_respected(fixture: Fixture)
     let parked = lease();
     assert!(parked.leader.is_none() && parked.remaining.is_some(), "{parked:?}");
 
-    // The lease is lost. An elector with a ttl of seconds parks it for the stored hour.
-    assert_eq!(redis.server.command(&["DEL", &parked.key]).int(), 1);
+    // The lease is lost. An elector with a ttl of seconds parks it for the stored hour. Later formats park it without a key.
+    assert_eq!(redis.server.command(&["DEL", &parked.key]).int(), i64::from(fixture.format < 16));
     let elector = Elector::builder(redis.store(), "ledger").strict(Strict::replicas(0)).start();
     let _elector = elector.expect("valid options");
     let remaining = eventually(CAP, || lease().remaining.ok_or("the lease is free"));
@@ -98,7 +99,7 @@ pub(super) fn shards_are_listed_and_their_next_tokens_are_greater(fixture: Fixtu
     for shard in &stored.shards {
         let leader = shard.leader.as_ref().expect("each shard is held");
         assert_eq!((leader.name(), leader.metadata.as_deref()), (Some("writer"), Some("10.0.0.7:80")));
-        assert_eq!(redis.server.command(&["DEL", &shard.key]).int(), 1);
+        redis.expire(&shard.key);
     }
 
     // The membership ends, like the leases.
@@ -126,7 +127,7 @@ pub(super) fn standbys_are_listed_and_dead_ones_block_no_successor(fixture: Fixt
     );
     follower.stop().expect("a clean stop");
 
-    assert_eq!(redis.server.command(&["DEL", follower.key()]).int(), 1);
+    redis.expire(follower.key());
     let leader = start("web-4");
     leader.wait_for_leadership(CAP).expect("the lease is free");
     let successor = start("web-5");
@@ -159,7 +160,7 @@ pub(super) fn priorities_are_listed_and_dead_standbys_block_no_successor(fixture
         [(-5, Some("low"), false), (0, Some("plain"), false), (5, Some("high"), false)]
     );
 
-    assert_eq!(redis.server.command(&["DEL", &status.lease.key]).int(), 1);
+    redis.expire(&status.lease.key);
     let elector = Elector::builder(redis.store(), "ranked").start().expect("valid options");
     elector.wait_for_leadership(CAP).expect("the better standbys are dead");
 }
@@ -170,5 +171,15 @@ pub(super) fn the_next_token_exceeds_the_one_that_a_fence_has_seen(fixture: Fixt
         let highest: u64 = redis.id(group).parse().expect("a token");
         let elector = Elector::builder(redis.store(), group).ttl(CAP).start().expect("valid options");
         assert!(elector.wait_for_leadership(CAP).expect("a free lease").token() > highest, "{group}");
+    }
+}
+
+pub(super) fn a_job_that_has_not_stopped_is_still_a_problem(fixture: Fixture) {
+    // Their leases last only seconds after the dump.
+    let redis = fixture.load_just_after("overrun since");
+    for (group, work) in [("overrun", "group overrun"), ("overrun-shards", "acme in group overrun-shards")] {
+        let problem = redis.problem(group, |it| it.kind == ProblemKind::Hung);
+        assert!(problem.summary.contains(work) && problem.summary.contains("writer"), "{problem:?}");
+        assert!(problem.since.is_some_and(|since| since <= redis.time("overrun since")), "{problem:?}");
     }
 }

@@ -61,7 +61,22 @@ impl Fixture {
         self.load_as_written_at(SystemTime::now() + age - Duration::from_secs(2))
     }
 
+    /// Loads the data as if this server had always had it, since an upgrade does not move it.
     pub(super) fn load_as_written_at(self, time: SystemTime) -> Loaded {
+        let loaded = self.load_from_another_server(time);
+        let id = server_id(&loaded.server);
+        let keys = loaded.server.command(&["KEYS", "*:term"]);
+        let mut admin = loaded.server.admin();
+        for key in keys.list() {
+            if admin.command(&["HEXISTS", key.text(), "server"]).int() == 1 {
+                admin.command(&["HSET", key.text(), "server", &id]).int();
+            }
+        }
+        loaded
+    }
+
+    /// The groups' records keep the id of the server on which they were written.
+    pub(super) fn load_from_another_server(self, time: SystemTime) -> Loaded {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (server, scheme) =
             if self.is_cluster { (start_cluster(&dir), "redis-cluster") } else { (Server::start(), "redis") };
@@ -125,6 +140,16 @@ impl Loaded {
         })
     }
 
+    /// Ends a lease as if it had expired. If it were only deleted, it would be parked.
+    #[track_caller]
+    pub(super) fn expire(&self, lease: &str) {
+        assert_eq!(self.server.command(&["DEL", lease]).int(), 1);
+        let candidates =
+            [format!("{{{lease}}}:term"), format!("{lease}:{{{lease}}}:term"), format!("{lease}:term")];
+        let record = candidates.iter().find(|key| self.server.command(&["EXISTS", key]).int() == 1);
+        self.server.command(&["HDEL", record.expect("the lease has a record"), "until"]).int();
+    }
+
     /// Waits until no key matches the pattern.
     #[track_caller]
     pub(super) fn expect_no_keys(&self, pattern: &str) {
@@ -159,6 +184,13 @@ fn start_cluster(dir: &TempDir) -> Server {
         info => Err(info),
     });
     node
+}
+
+/// The id that format 16 stores for a server that has never been given `REPLICAOF`.
+fn server_id(server: &Server) -> String {
+    let info = server.command(&["INFO"]);
+    let id = |name| &info.text().lines().find_map(|line| line.strip_prefix(name)).expect(name)[..16];
+    format!("{}:{}:0", id("run_id:"), id("master_replid2:"))
 }
 
 /// No command sets when a consumer was last seen, so this edits a dump of the stream.

@@ -149,3 +149,10 @@ fn age_of_disagreement(fixture: Fixture) -> Duration {
     let micros = value.split(' ').nth(1).and_then(|word| word.parse::<u64>().ok()).expect("its time");
     Duration::from_secs(recorded.cast_unsigned() - micros.div_ceil(1_000_000))
 }
+
+pub(super) fn a_refused_file_is_still_a_problem(fixture: Fixture) {
+    let redis = fixture.load_just_after("typo until");
+    let problem = redis.problem("typo", |it| it.kind == ProblemKind::Disagreement);
+    assert!(problem.summary.contains("writer"), "{problem:?}");
+    assert!(problem.error.as_ref().is_some_and(|error| error.contains("crontab:2: ")), "{problem:?}");
+}

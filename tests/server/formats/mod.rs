@@ -1,5 +1,6 @@
 //! The current build opens the data of every released format. `tests/fixtures/writer` shows what that data is.
 
+mod checkpoints;
 mod coalescing;
 mod crashes;
 #[macro_use]
@@ -15,11 +16,13 @@ mod lockouts;
 mod moves;
 mod outcomes;
 mod pace;
+mod parking;
 mod prefixes;
 mod queue;
 mod queues;
 mod readme;
 mod rejections;
+mod routing;
 mod scaling;
 mod schedules;
 mod stuck;
@@ -149,4 +152,15 @@ formats! {
         pace::a_new_run_continues_the_stored_average,
     ]
     format_15 = 15 all []
+    format_16 = 16 all [
+        checkpoints::the_next_leader_reads_the_checkpoint_and_replaces_it: quick,
+        checkpoints::the_next_holder_of_each_shard_reads_its_checkpoint,
+        election::a_job_that_has_not_stopped_is_still_a_problem,
+        jobs::a_refused_file_is_still_a_problem,
+        parking::a_lease_stays_parked_for_its_stored_time,
+        parking::a_record_from_another_server_parks_the_lease,
+        routing::a_dispatch_goes_to_the_queue_that_the_task_has_named,
+        routing::a_pause_that_has_ended_is_no_part_of_the_predicted_wait,
+        workflows::records_get_an_expiry_once_the_last_unfinished_batch_has_ended,
+    ]
 }

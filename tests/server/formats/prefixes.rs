@@ -20,7 +20,7 @@ pub(super) fn leases_under_a_prefix_are_respected_and_the_next_token_is_greater(
         assert_eq!(leader.name(), Some("prefixed"));
         follower.stop().expect("a clean stop");
 
-        assert_eq!(redis.server.command(&["DEL", &format!("{prefix}invoices")]).int(), 1);
+        redis.expire(&format!("{prefix}invoices"));
         let stored = leader.token.expect("the lease has a token");
         assert!(start().wait_for_leadership(CAP).expect("the lease is free").token() > stored);
 

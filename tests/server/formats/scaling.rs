@@ -10,10 +10,9 @@ use super::{CAP, Fixture, HOUR};
 
 pub(super) fn a_new_leader_continues_from_the_decision_that_was_shared_with_go(fixture: Fixture) {
     let redis = fixture.load_as_written_at(SystemTime::now());
-    // The second key has the same decision, and would hide a failure to read the shared one.
-    for key in [&key_of("scaled"), "taskrunner:scaled:capacity"] {
-        assert_eq!(redis.server.command(&["DEL", key]).int(), 1, "{key}");
-    }
+    redis.expire(&key_of("scaled"));
+    // This key has the same decision, and would hide a failure to read the shared one.
+    assert_eq!(redis.server.command(&["DEL", "taskrunner:scaled:capacity"]).int(), 1);
     // Without a load, only the stored decision can justify more than one worker.
     for queue in ["scaled:queue", "scaled:urgent"] {
         assert_eq!(redis.server.command(&["DEL", queue]).int(), 1, "{queue}");

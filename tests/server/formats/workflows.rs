@@ -191,3 +191,15 @@ fn counts(batch: &BatchInfo) -> String {
     let flags = String::from_iter(flags.into_iter().filter_map(|(is_set, name)| is_set.then_some(name)));
     format!("{} + {} + {}{total}{flags}", batch.succeeded, batch.dead, batch.cancelled)
 }
+
+pub(super) fn records_get_an_expiry_once_the_last_unfinished_batch_has_ended(fixture: Fixture) {
+    let redis = fixture.load();
+    let records = redis.server.command(&["KEYS", "*returns:shipping*:records:returns"]);
+    let ttl = || redis.server.command(&["TTL", records.list()[0].text()]).int();
+    assert_eq!(ttl(), -1);
+
+    let instance = Instance::start(&redis, "returns", [ship()], |builder, _| builder.add_queue("shipping"));
+    instance.expect_runs(&["ship recounted waiting", "ship recounted final waiting"]);
+    instance.stop();
+    assert!(ttl() > 0);
+}

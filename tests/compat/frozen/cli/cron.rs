@@ -206,3 +206,25 @@ fn sigint_or_the_end_of_the_time_to_finish_interrupts_a_job() {
         redis.shows("history --group example/backup", json!({"outcome": "interrupted"}));
     }
 }
+
+#[test]
+fn a_crontab_names_the_directory_of_its_jobs() {
+    let redis = Redis::start();
+    fs::create_dir(redis.file("jobs")).expect("a writable directory");
+    let (job, directory) = (due_job("", "echo $HOME >ran"), redis.file("jobs"));
+    cron(&redis, "--check", &job).env("HOME", "/").exits(2);
+    cron(&redis, "--check", &format!("TASKRUNNER_DIRECTORY=.\n{job}")).env("HOME", "/").exits(0);
+
+    let crontab = format!("TASKRUNNER_DIRECTORY={}\n{job}", directory.display());
+    let _machine = cron(&redis, "", &crontab).env("HOME", "/").spawn();
+    assert_eq!(first_line(&redis, "jobs/ran"), "/");
+}
+
+#[test]
+fn a_saved_crontab_is_loaded_without_a_signal() {
+    let redis = Redis::start();
+    let _machine = cron(&redis, "", "# taskrunner: name=first\n@every 1h 30m true\n").spawn();
+    redis.shows("status --group example/first", json!({"next_due_us": NUMBER}));
+    fs::write(redis.file("crontab"), due_job("", "echo saved >ran")).expect("a writable directory");
+    assert_eq!(first_line(&redis, "ran"), "saved");
+}

@@ -2,6 +2,7 @@
 
 mod campaign;
 mod check;
+mod checkpoints;
 mod common;
 mod cron;
 mod groups;

@@ -161,3 +161,20 @@ fn captured_output_that_cannot_be_passed_on_fails_the_run() {
     run("'echo data; exit 7' >/dev/full").exits(7);
     run("'echo note >&2' 2>/dev/full").exits(0);
 }
+
+#[test]
+#[cfg(target_os = "linux")]
+fn leftover_processes_fail_the_run_unless_they_may_linger() {
+    let redis = Redis::start();
+    for (options, status) in [("", 70), ("--linger 100ms", 0)] {
+        redis.cli(format!("{RUN} {options}")).script("sleep 3600 & true").exits(status);
+    }
+}
+
+#[test]
+fn a_url_may_name_an_address_family() {
+    let redis = Redis::start();
+    for family in [0, 4, 6] {
+        redis.cli(format!("{RUN} --redis {}&family={family}", redis.url())).script("exit 9").exits(9);
+    }
+}

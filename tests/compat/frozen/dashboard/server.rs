@@ -90,3 +90,15 @@ fn the_demo_serves_a_dashboard_on_a_server_of_its_own() {
     wait_until(|| http(&address, "GET /metrics").status == 200);
     assert_eq!(redis.command("DBSIZE"), Some(0));
 }
+
+#[test]
+fn without_a_password_the_printed_address_signs_in() {
+    let (redis, address) = (Redis::start(), http_address());
+    let dashboard = redis.cli(format!("dashboard --listen {address}")).spawn();
+    let mut browser = Browser::new(&address);
+    browser.sees("", 401, "");
+    wait_until(|| http(&address, "GET /metrics").status == 200);
+
+    browser.follow_printed_address(|| dashboard.stdout());
+    browser.sees("", 200, "");
+}

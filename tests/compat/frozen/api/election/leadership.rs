@@ -30,7 +30,11 @@ fn leadership(it: Leadership) {
     let _: fn(&Leadership) -> Duration = Leadership::lease_remaining;
     let _: fn(&Leadership, u64) -> Result<(), Error> = Leadership::check_token;
     let _: fn(&Leadership) -> Option<SystemTime> = Leadership::due;
+    let _: fn(&Leadership) -> Result<Option<Vec<u8>>, Error> = Leadership::checkpoint;
 
+    fn save_checkpoint(it: &Leadership, value: impl AsRef<[u8]>) -> Result<(), Error> {
+        Leadership::save_checkpoint(it, value)
+    }
     fn fail(it: &Leadership, error: impl Into<Box<dyn StdError + Send + Sync>>) {
         Leadership::fail(it, error);
     }

@@ -4,9 +4,10 @@ use std::fs;
 use std::time::UNIX_EPOCH;
 
 use serde_json::json;
+use taskrunner::runner::Task;
 
 use super::{NAMED, does, queue, shows};
-use crate::frozen::setup::HOUR;
+use crate::frozen::setup::{HOUR, instance, succeed};
 use crate::harness::{NUMBER, Redis, STRING, assert_json};
 
 #[test]
@@ -51,4 +52,14 @@ fn a_dispatch_can_be_repeated_and_can_expire() {
             [1, 3].map(|hours| (UNIX_EPOCH.elapsed().expect("a time after 1970") + hours * HOUR).as_micros());
         assert!((from..to).contains(&expires.expect("a number").into()));
     }
+}
+
+#[test]
+fn a_task_goes_to_the_queue_that_its_workers_have_declared() {
+    let redis = Redis::start();
+    let runner = instance(&redis).add_queue("urgent").task(Task::new("alert").queue("urgent"), succeed);
+    let _runner = runner.start().expect("valid options");
+    let dispatch = "queue dispatch alert 7 --group example";
+    redis.shows(dispatch, json!({"queue": "urgent"}));
+    redis.shows(&format!("{dispatch} --queue queue"), json!({"queue": "queue"}));
 }
