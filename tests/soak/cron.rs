@@ -159,8 +159,7 @@ impl Group {
         let (machines, live) = Default::default();
         let mut group = Self {
             name: unique_group("cron"),
-            // The last release does not know the parameter `ephemeral`.
-            url: server.plain_url(),
+            url: server.url(),
             dir: dir.to_owned(),
             journal: journal.to_owned(),
             machines,

@@ -108,8 +108,6 @@ fn command(build: Build, url: &str) -> Command {
         Build::Released => Command::new(env::var("UPGRADE_INSTANCE").expect("run `tests/soak.sh upgrade`")),
         Build::Current => test_command("upgrade::run_instance"),
     };
-    // The last release has no such parameter.
-    let url = if matches!(build, Build::Released) { url.trim_end_matches("?ephemeral=true") } else { url };
     let login = |user| url.replace("://", &format!("://{user}:password@"));
     command.env(IS_INSTANCE, "1").env("REDIS_URL", login("tasks")).env("OPERATOR_URL", login("operator"));
     command.stdin(Stdio::piped()).stdout(Stdio::null());

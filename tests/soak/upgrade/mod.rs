@@ -5,6 +5,7 @@
 
 #![allow(clippy::print_stdout, reason = "the test shows its figures and the instances' warnings")]
 
+mod checkpoints;
 mod coalescing;
 mod dead_letters;
 mod fleet;

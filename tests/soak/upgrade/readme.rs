@@ -54,7 +54,7 @@ fn start(build: Build, server: &Server) -> Process {
         Build::Released => Command::new(env::var("UPGRADE_README").expect("run `tests/soak.sh upgrade`")),
         Build::Current => test_command("upgrade::readme::run_program"),
     };
-    Process::capture(command.env(IS_INSTANCE, "1").env("REDIS_URL", server.plain_url()))
+    Process::capture(command.env(IS_INSTANCE, "1").env("REDIS_URL", server.url()))
 }
 
 /// Waits until the program leads and does its job. Returns its token.

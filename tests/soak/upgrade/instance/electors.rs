@@ -1,12 +1,14 @@
 //! The runner's election, and three more groups: a service, a job of `every`, and one that always fails and backs off.
 
 use std::time::{Duration, UNIX_EPOCH};
-use std::{io, process, thread};
+use std::{process, thread};
 
 use taskrunner::election::{Builder, Elector, Error, Leadership, WorkResult};
 
 use super::log::{log, now};
 
+/// The group of the service. Each of its terms adds a `+` to the checkpoint.
+pub(crate) const GATEWAY: &str = "gateway";
 /// The group whose job of `every` succeeds.
 pub(crate) const DIGEST: &str = "digest";
 /// Long enough that a handover usually falls into a period whose run is done.
@@ -27,12 +29,9 @@ pub(super) fn configure_for_runner(elector: Builder) -> Builder {
 }
 
 pub(super) fn start(url: &str) -> Result<[Elector; 3], Error> {
-    let gateway = Elector::builder(url, "gateway")
+    let gateway = Elector::builder(url, GATEWAY)
         .ttl(TTL)
-        .service(
-            |leadership| io::Result::Ok(leadership.token()).inspect(|token| log_service(*token)),
-            log_service,
-        )
+        .service(|leadership| start_service(&leadership), log_service)
         .start()?;
     let digest = Elector::builder(url, DIGEST)
         .ttl(TTL)
@@ -63,6 +62,15 @@ fn sample(leadership: &Leadership) {
         log(format!("leads {} {}", leadership.token(), at.as_micros()));
         thread::sleep(Duration::from_millis(2));
     }
+}
+
+fn start_service(leadership: &Leadership) -> Result<u64, Error> {
+    let mut checkpoint = leadership.checkpoint()?.unwrap_or_default();
+    checkpoint.push(b'+');
+    leadership.save_checkpoint(checkpoint)?;
+
+    log_service(leadership.token());
+    Ok(leadership.token())
 }
 
 /// Logs a moment at which this term's service runs.
