@@ -62,12 +62,6 @@ unpack_release() {
     git archive "$commit" | tar -xm -C "$package/release"
     sed -i '1s/^/#![allow(warnings)] /' "$package"/release/tests/{local,server}/main.rs
     sed -i 's|env!("CARGO_MANIFEST_DIR")|concat!(&, "/release")|' "$package/release/tests/server/guide/examples.rs"
-    # Its harness looks for the command line where Cargo no longer puts it.
-    sed -i 's|test.parent().*with_file_name("taskrunner")|env::var_os("CARGO_BIN_EXE_taskrunner").unwrap().into()|' \
-        "$package/release/tests/harness/src/command_line.rs"
-    # Its requests carry no secret, so it takes the changelog's step for scripts that read the dashboard.
-    sed -i 's|^ *command.args(args).env_remove(PASSWORD_VARIABLE)|if password.is_none() \&\& !args.contains(\&"--password-file") { command.arg("--no-auth"); }\n&|' \
-        "$package/release/tests/harness/src/dashboard.rs"
     for path in $(listed skip); do leave_out "$path"; done
     listed skip >"$package/left-out"
 }
@@ -83,16 +77,6 @@ link_package() {
     for program in local server; do
         printf '\n[[test]]\nname = "%s"\npath = "%s"\n' "$program-$commit" "release/tests/$program/main.rs"
     done >>"$package/Cargo.toml"
-}
-
-# Prints the path of a server that seems to have run for a week.
-old_server() {
-    local server
-    server=$(tests/servers.sh)
-    rustc --edition 2024 --crate-type cdylib -O -o "$package/old_server.so" tests/compat/old_server.rs
-    printf '#!/usr/bin/env bash\nLD_PRELOAD=%q exec %q "$@"\n' "$package/old_server.so" "$(command -v "$server")" >"$package/redis-server"
-    chmod +x "$package/redis-server"
-    echo "$package/redis-server"
 }
 
 run() {
@@ -162,11 +146,10 @@ complain() {
 check_steps
 cmp -s <(listed skip) "$package/left-out" || unpack_release
 link_package
-REDIS_SERVER=$(old_server)
+REDIS_SERVER=$(tests/servers.sh)
 export REDIS_SERVER PATH=$PATH:$PWD/target/servers
 host=$(rustc --print host-tuple | tr a-z- A-Z_)
-# That release's crontabs name no directory, so each must start in the home directory.
-export "CARGO_TARGET_${host}_RUNNER=env HOME=. timeout --foreground --verbose --kill-after 10 30m"
+export "CARGO_TARGET_${host}_RUNNER=timeout --foreground --verbose --kill-after 10 30m"
 results=$(mktemp -d)
 trap 'rm -rf "$results"' EXIT
 touch "$results/failed"
