@@ -21,6 +21,8 @@
 //! - [`leading`] **renews** it.
 //! - [`releasing`] **releases** it.
 //!
+//! The last two share the lease, with its deadline and its renewal, in [`own_lease`].
+//!
 //! A method that can end its phase takes it by value, and returns the next [`Phase`]. Everything else is in the [`Step`].
 //!
 //! You can skip the other files at first. [`messages`] declares the inputs and effects, and [`commands`] carries out a
@@ -33,6 +35,7 @@ mod following;
 mod known_leader;
 mod leading;
 mod messages;
+mod own_lease;
 #[cfg(test)]
 mod properties;
 mod releasing;

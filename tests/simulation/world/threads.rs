@@ -229,6 +229,7 @@ impl<C: Chance> World<'_, C> {
                     it.names_itself = leader.is_some_and(|leader| leader.id == it.id.as_str());
                 }
                 Effect::Failed { .. }
+                | Effect::LeaseKept { .. }
                 | Effect::LeaseRestored
                 | Effect::LeaseParked { .. }
                 | Effect::LeaseWithoutExpiry { .. }

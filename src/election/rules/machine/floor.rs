@@ -104,7 +104,7 @@ impl Phase {
     /// Handles a token with which a fence has rejected one of this instance's terms. That term may have ended long ago, so the
     /// present one ends only if its token is smaller too.
     pub(super) fn fence_ahead(self, highest: u64, step: &mut Step<'_>) -> Self {
-        let is_leading_above = matches!(&self, Self::Leading(leading) if leading.token >= highest);
+        let is_leading_above = matches!(&self, Self::Leading(leading) if leading.lease.token >= highest);
         if is_leading_above {
             return self;
         }

@@ -10,6 +10,7 @@
 use std::mem;
 use std::time::Duration;
 
+use super::own_lease::OwnLease;
 use super::requests::{RequestInFlight, Requests};
 use super::{Effect, Input, Leading, Phase, Releasing, Step};
 use crate::base::Instant;
@@ -136,20 +137,19 @@ impl Following {
         step.requests.note_win(token);
         step.candidacy.reset_backoff();
 
-        let is_too_late = step.now >= step.timing.deadline(sent_at);
+        let mut lease = OwnLease::won(token, sent_at, step);
+        let is_too_late = step.now >= lease.deadline();
         let is_above_floor = step.floor.admit_win(token);
         if is_too_late || !is_above_floor || !step.candidacy.wants_lease(step.now) {
-            let expires_at = sent_at + step.timing.ttl;
-            return Phase::Releasing(Releasing::without_term(token, step.now, expires_at));
+            return Phase::Releasing(Releasing::without_term(lease, step.now));
         }
 
         step.floor.note_term(token);
-        let mut leading = Leading::begin(token, sent_at, step);
         // A reconnect can mean a failover, and the new primary may lack this win. An early renewal finds out.
         if meanwhile.has_reconnected {
-            leading.verify_after(sent_at, step.timing);
+            lease.verify_after(sent_at, step.timing);
         }
-        Phase::Leading(leading)
+        Phase::Leading(Leading::begin(lease, step))
     }
 
     /// Handles an attempt that found the lease held, and notes who leads. Plans the next attempt for the lease's

@@ -54,6 +54,8 @@ pub(crate) enum Effect {
     Promoted { token: u64, sent_at: Instant, deadline: Instant },
     /// The term was renewed. This instance leads until `deadline`, counted from `sent_at`. The lease had `left` to go.
     Renewed { sent_at: Instant, deadline: Instant, left: Duration },
+    /// After its term, the lease was renewed. It protects the clean-up until `deadline`.
+    LeaseKept { sent_at: Instant, deadline: Instant },
     /// The term has ended.
     Demoted { token: u64, reason: Reason },
     /// Another instance is known to hold the lease, or this one, or nobody.

@@ -6,6 +6,7 @@ mod clean_up;
 use std::time::Duration;
 
 use super::candidacy::FIRST_BACKOFF;
+use super::own_lease::OwnLease;
 use super::requests::{RequestInFlight, Requests};
 use super::{Effect, ElectionActivity, Following, Phase, Step, UnreleasedLease, following};
 use crate::base::Instant;
@@ -23,18 +24,16 @@ const UNKNOWN_TOKEN: u64 = 0;
 /// This instance does not lead, but may still hold the lease.
 #[derive(Debug)]
 pub(super) struct Releasing {
-    token: u64,
+    lease: OwnLease,
+    fate: LeaseFate,
     ended_at: Instant,
     /// Why the term ended. `None` if it never began.
     reason: Option<Reason>,
     /// See [`TermSummary::is_unexplained`].
     is_unexplained: bool,
-    lease: OwnLease,
-    /// The latest expiry of the lease.
-    expires_at: Instant,
     /// `None` once nothing holds the release back.
     clean_up: Option<CleanUpWait>,
-    /// When to send the next request: a renewal during the clean-up, and a release after it.
+    /// When to send the release, once the clean-up has ended.
     send_at: Instant,
     /// Why the last release failed.
     error: Option<CallError>,
@@ -44,7 +43,7 @@ pub(super) struct Releasing {
 
 /// What has become of this instance's lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum OwnLease {
+enum LeaseFate {
     MayBeHeld,
     /// It has vanished before its expiry. The other instances wait until it would have expired, unless a
     /// release tells them that nobody leads.
@@ -54,44 +53,35 @@ enum OwnLease {
 
 /// What a term passes on to its release.
 pub(super) struct TermSummary {
-    pub(super) token: u64,
     pub(super) reason: Reason,
     /// How long not to contend after the clean-up.
     pub(super) pause: Duration,
-    pub(super) expires_at: Instant,
     /// The term has expired, and no error has said why. A renewal that is still in flight may.
     pub(super) is_unexplained: bool,
-    /// Until when the lease is known to last, less the safety margin.
-    pub(super) deadline: Instant,
-    /// When the next regular renewal was due.
-    pub(super) renew_at: Instant,
-    /// An early renewal was planned.
-    pub(super) needs_verifying: bool,
 }
 
 /// Releasing the lease.
 impl Releasing {
     /// Begins the release after a term. It first waits for whatever user code still runs.
-    pub(super) fn after_term(term: &TermSummary, step: &Step<'_>) -> Self {
+    pub(super) fn after_term(mut lease: OwnLease, term: &TermSummary, step: &Step<'_>) -> Self {
+        lease.retry_at(clean_up::first_renewal_at(&lease, step));
         Self {
             reason: Some(term.reason),
             is_unexplained: term.is_unexplained,
             clean_up: CleanUpWait::begin(term, step),
-            send_at: clean_up::first_request_at(term, step),
-            ..Self::without_term(term.token, step.now, term.expires_at)
+            ..Self::without_term(lease, step.now)
         }
     }
 
     /// Begins the release of a lease under which no term has begun. Nothing needs to clean up, so the release is due at
     /// once. `after_term` takes its defaults from here.
-    pub(super) fn without_term(token: u64, now: Instant, expires_at: Instant) -> Self {
+    pub(super) fn without_term(lease: OwnLease, now: Instant) -> Self {
         Self {
-            token,
+            lease,
+            fate: LeaseFate::MayBeHeld,
             ended_at: now,
             reason: None,
             is_unexplained: false,
-            lease: OwnLease::MayBeHeld,
-            expires_at,
             clean_up: None,
             send_at: now,
             error: None,
@@ -101,7 +91,7 @@ impl Releasing {
 
     /// When the clean-up next needs a tick. After the clean-up: when the release is due, or the lease has expired anyway.
     pub(super) fn wake_at(&self, requests: &Requests) -> Instant {
-        let release_or_expiry = requests.if_idle(self.send_at.min(self.expires_at));
+        let release_or_expiry = requests.if_idle(self.send_at.min(self.lease.expires_at));
         self.clean_up_wake_at(requests).unwrap_or(release_or_expiry)
     }
 
@@ -124,30 +114,30 @@ impl Releasing {
 
     /// An expired lease needs no release. But a request in flight gets to say first what has become of the lease.
     fn note_expiry(&mut self, step: &Step<'_>) {
-        let is_known_expired = step.requests.is_idle() && step.now >= self.expires_at;
-        if is_known_expired && self.lease == OwnLease::MayBeHeld {
-            self.lease = OwnLease::Gone;
+        let is_known_expired = step.requests.is_idle() && step.now >= self.lease.expires_at;
+        if is_known_expired && self.fate == LeaseFate::MayBeHeld {
+            self.fate = LeaseFate::Gone;
         }
     }
 
     /// The step after the clean-up: sends the release if it is due, or leaves this phase if the lease is gone.
     fn release_or_finish(mut self, step: &mut Step<'_>) -> Phase {
-        match self.lease {
+        match self.fate {
             // The store must have the floor before another instance can win.
-            OwnLease::MayBeHeld if step.now >= self.send_at && step.floor.has_raise_failed() => {
+            LeaseFate::MayBeHeld if step.now >= self.send_at && step.floor.has_raise_failed() => {
                 step.raise_floor(step.timing.call_limit);
             }
-            OwnLease::MayBeHeld if step.now >= self.send_at => self.release(step),
+            LeaseFate::MayBeHeld if step.now >= self.send_at => self.release(step),
             // A release has failed, and its retry is not due yet.
-            OwnLease::MayBeHeld => {}
+            LeaseFate::MayBeHeld => {}
             // The store has lost the lease, so there is nothing to delete. But the other instances wait until it
             // would have expired, and one release ends that wait.
-            OwnLease::Vanished => {
+            LeaseFate::Vanished => {
                 self.release(step);
-                self.lease = OwnLease::Gone;
+                self.fate = LeaseFate::Gone;
             }
             // The next attempt may be due at once.
-            OwnLease::Gone => return self.finish(step).advance(step),
+            LeaseFate::Gone => return self.finish(step).advance(step),
         }
         Phase::Releasing(self)
     }
@@ -155,7 +145,7 @@ impl Releasing {
     /// Sends the release, with a timeout that does not outlast a stop.
     fn release(&self, step: &mut Step<'_>) {
         let until = step.candidacy.cap_at_stop(step.now + step.timing.call_limit);
-        step.send(Action::Release { token: self.token }, until);
+        step.send(Action::Release { token: self.lease.token }, until);
     }
 
     /// Takes the answer to a release, or to a renewal that came before it.
@@ -178,11 +168,11 @@ impl Releasing {
     /// release is repeated with that token instead.
     fn release_answered(mut self, answer: Answer, step: &mut Step<'_>) -> Phase {
         if let Some(token) = self.unnoticed_win(&answer, step) {
-            self.token = token;
+            self.lease.token = token;
             self.send_at = step.now;
             return Phase::Releasing(self);
         }
-        self.lease = OwnLease::Gone;
+        self.fate = LeaseFate::Gone;
         step.note_holder(Operation::Release, answer);
         if step.floor.is_being_raised() { Phase::Releasing(self) } else { self.finish(step) }
     }
@@ -237,28 +227,28 @@ impl Releasing {
     /// Describes the lease that this instance leaves to expire, for the error that the user gets. Returns `None` if the
     /// lease is already gone.
     fn unreleased(&self, now: Instant) -> Option<UnreleasedLease> {
-        if self.lease != OwnLease::MayBeHeld || now >= self.expires_at {
+        if self.fate != LeaseFate::MayBeHeld || now >= self.lease.expires_at {
             return None;
         }
         Some(UnreleasedLease {
             // The token is unknown if the answer to the attempt never arrived.
-            token: (self.token != UNKNOWN_TOKEN).then_some(self.token),
-            expires_at: self.expires_at,
+            token: (self.lease.token != UNKNOWN_TOKEN).then_some(self.lease.token),
+            expires_at: self.lease.expires_at,
             work_runs: self.is_cleaning_up(),
             error: self.error.clone(),
         })
     }
 
     pub(super) fn may_hold_lease(&self) -> bool {
-        self.lease == OwnLease::MayBeHeld
+        self.fate == LeaseFate::MayBeHeld
     }
 
     /// What this phase reports to the shards' balancer.
     pub(super) fn activity(&self) -> ElectionActivity {
-        if self.token == UNKNOWN_TOKEN {
+        if self.lease.token == UNKNOWN_TOKEN {
             // This release is only a precaution after an unanswered attempt. No term has begun.
             ElectionActivity::Contending
-        } else if self.lease == OwnLease::MayBeHeld {
+        } else if self.fate == LeaseFate::MayBeHeld {
             ElectionActivity::Holding
         } else {
             // The lease is gone, but the user's code may still be running.
@@ -272,7 +262,7 @@ impl Releasing {
     /// Handles the refused renewal that has just ended the term. Its answer says whether a release is still of use, and
     /// when to contend again.
     pub(super) fn lease_was_lost(&mut self, sent_at: Instant, answer: Answer, step: &mut Step<'_>) {
-        self.lease = OwnLease::Gone;
+        self.fate = LeaseFate::Gone;
 
         // Only another instance's lease is a reason to wait. One with this instance's id can be won at once.
         if let Answer::Held(lease) = &answer
@@ -286,7 +276,7 @@ impl Releasing {
     /// Releases whatever an unanswered attempt may have won. Its token is unknown, so the first release only finds that
     /// out, and a second one deletes the lease.
     pub(super) fn after_unanswered_attempt(step: &Step<'_>) -> Self {
-        Self::without_term(UNKNOWN_TOKEN, step.now, step.now + step.timing.ttl)
+        Self::without_term(OwnLease::won(UNKNOWN_TOKEN, step.now, step), step.now)
     }
 
     /// Returns the token of an unnoticed win, if the answer to a release shows one and it must be released too.
@@ -296,11 +286,11 @@ impl Releasing {
     fn unnoticed_win(&self, answer: &Answer, step: &Step<'_>) -> Option<u64> {
         let Answer::Held(lease) = answer else { return None };
         let token = lease.token?;
-        let is_unnoticed_win = lease.holder == *step.id && token != self.token;
+        let is_unnoticed_win = lease.holder == *step.id && token != self.lease.token;
 
         // A release with `UNKNOWN_TOKEN` only asks for the real token, so the real release must follow. Otherwise only
         // a stop needs one: an instance that goes on contending takes the lease over with its next attempt.
-        let was_asking_for_token = self.token == UNKNOWN_TOKEN;
+        let was_asking_for_token = self.lease.token == UNKNOWN_TOKEN;
         let must_release = step.candidacy.is_stopping() || was_asking_for_token;
         (is_unnoticed_win && must_release).then_some(token)
     }

@@ -61,16 +61,6 @@ impl<'a> Step<'a> {
         self.emit(Effect::Send { op, action, until });
     }
 
-    /// The request that puts back the lease of this term, which was last known to last until `deadline`.
-    pub(super) fn restore_action(&mut self, token: u64, deadline: Instant) -> Action {
-        Action::Restore {
-            token,
-            attempt: self.requests.next_attempt(),
-            rank: self.ranking.rank(self.now),
-            has_expired: self.now >= deadline,
-        }
-    }
-
     /// Reports a failed request. One that was never sent counts as a failure to connect.
     pub(super) fn report(&mut self, operation: Operation, error: CallError) {
         let operation = if error.outcome() == Outcome::NotSent { Operation::Connect } else { operation };

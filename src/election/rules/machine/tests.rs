@@ -42,6 +42,8 @@ struct Scene {
     job: UserCodeState,
     dice: f64,
     now: u64,
+    /// The deadline of the clean-up, which has no line.
+    kept_until: Option<u64>,
 }
 
 impl Scene {
@@ -55,7 +57,13 @@ impl Scene {
 
     fn of(participant: Participant, timing: Timing, dice: f64) -> Self {
         let now = Moment { at: Instant::from_millis(0), dice };
-        Self { machine: Machine::new("me".into(), timing, participant, now), job: NO_JOB, dice, now: 0 }
+        Self {
+            machine: Machine::new("me".into(), timing, participant, now),
+            job: NO_JOB,
+            dice,
+            now: 0,
+            kept_until: None,
+        }
     }
 
     /// Gives an input at a time; what follows must be exactly these lines.
@@ -68,6 +76,11 @@ impl Scene {
         self.machine.handle(moment, self.job, input, &mut out);
         if out.iter().any(|effect| matches!(effect, Effect::Promoted { .. })) {
             self.job.alive_at = moment.at;
+        }
+        if let Some(Effect::LeaseKept { deadline, .. }) =
+            out.extract_if(.., |effect| matches!(effect, Effect::LeaseKept { .. })).last()
+        {
+            self.kept_until = millis(deadline);
         }
         let out: Vec<String> = out.iter().map(shown).collect();
         assert_eq!(out, expected, "at {now} ms");
@@ -138,6 +151,7 @@ fn shown(output: &Effect) -> String {
         Effect::Shorten { until: by, .. } => format!("shorten to {}", until(by)),
         Effect::Promoted { token, deadline, .. } => format!("promoted {token} until {}", until(deadline)),
         Effect::Renewed { deadline, .. } => format!("renewed until {}", until(deadline)),
+        Effect::LeaseKept { .. } => unreachable!("the scene has noted it"),
         Effect::Demoted { token, reason } => format!("demoted {token} {}", reason.as_str()),
         Effect::LeaderChanged(None) => "leader none".into(),
         Effect::LeaderChanged(Some(Leader { id, token, .. })) => match token {

@@ -14,9 +14,10 @@
 
 use std::time::Duration;
 
-use super::{OwnLease, Releasing, TermSummary};
+use super::{LeaseFate, Releasing, TermSummary};
 use crate::base::Instant;
-use crate::election::model::{Action, Answer, Hold, Operation, Reason};
+use crate::election::model::{Answer, Hold, Operation, Reason};
+use crate::election::rules::machine::own_lease::{OwnLease, Renewal};
 use crate::election::rules::machine::requests::RequestInFlight;
 use crate::election::rules::machine::{Effect, Input, Phase, Requests, Step, leading};
 use crate::redis::CallError;
@@ -37,12 +38,6 @@ pub(super) struct CleanUpWait {
     lets_expire: bool,
     /// When to look whether a reader has taken its demotion.
     read_by: Instant,
-    /// Until when the lease is known to last, less the safety margin.
-    deadline: Instant,
-    /// The store may have lost the lease since the last renewal was sent.
-    needs_verifying: bool,
-    /// A renewal has just found that the store lacks the lease or its record.
-    must_restore: bool,
     /// How long not to contend once the clean-up has ended.
     pause: Duration,
 }
@@ -64,20 +59,17 @@ impl CleanUpWait {
             is_limited: must_hand_over || step.timing.is_grace_period_set,
             lets_expire: false,
             read_by: Instant::NEVER,
-            deadline: term.deadline,
-            needs_verifying: term.needs_verifying,
-            must_restore: false,
             pause: term.pause,
         })
     }
 }
 
-/// When to send the first request after a term. A job gets a whole ttl at once. Callbacks and readers are usually quick,
+/// When to send the first renewal after a term. A job gets a whole ttl at once. Callbacks and readers are usually quick,
 /// and a renewal would only delay their release.
-pub(super) fn first_request_at(term: &TermSummary, step: &Step<'_>) -> Instant {
+pub(super) fn first_renewal_at(lease: &OwnLease, step: &Step<'_>) -> Instant {
     match step.job.hold {
-        Some(hold) if !hold.is_job() && !term.needs_verifying => {
-            term.renew_at.min(step.now + step.timing.callback_limit())
+        Some(hold) if !hold.is_job() && !lease.is_in_doubt() => {
+            lease.renew_at.min(step.now + step.timing.callback_limit())
         }
         _ => step.now,
     }
@@ -90,7 +82,7 @@ impl Releasing {
 
     /// Whether the lease is still being renewed, to protect the user's code.
     pub(crate) fn renews_for_job(&self) -> bool {
-        self.lease == OwnLease::MayBeHeld && self.clean_up.as_ref().is_some_and(|wait| !wait.lets_expire)
+        self.fate == LeaseFate::MayBeHeld && self.clean_up.as_ref().is_some_and(|wait| !wait.lets_expire)
     }
 
     /// Keeps this instance from contending for at least `pause` once the clean-up has ended.
@@ -104,11 +96,11 @@ impl Releasing {
     /// up on a reader. `None` if the clean-up is over.
     pub(super) fn clean_up_wake_at(&self, requests: &Requests) -> Option<Instant> {
         let wait = self.clean_up.as_ref()?;
-        let renewal_or_expiry = match self.lease {
-            OwnLease::MayBeHeld if wait.lets_expire => self.expires_at,
-            OwnLease::MayBeHeld => self.send_at,
+        let renewal_or_expiry = match self.fate {
+            LeaseFate::MayBeHeld if wait.lets_expire => self.lease.expires_at,
+            LeaseFate::MayBeHeld => self.lease.due_at(),
             // However the lease was lost, nothing is left to renew.
-            OwnLease::Vanished | OwnLease::Gone => Instant::NEVER,
+            LeaseFate::Vanished | LeaseFate::Gone => Instant::NEVER,
         };
         // A request in flight needs no timer, because its answer wakes the machine.
         Some(wait.overrun_at.min(wait.read_by).min(requests.if_idle(renewal_or_expiry)))
@@ -160,7 +152,7 @@ impl Releasing {
         if step.now >= wait.overrun_at {
             wait.has_overrun = true;
             wait.overrun_at = step.now + step.timing.wait;
-            step.emit(Effect::WorkOverran { token: self.token, ended_at: self.ended_at });
+            step.emit(Effect::WorkOverran { token: self.lease.token, ended_at: self.ended_at });
             if step.candidacy.is_stopping() {
                 self.note_expiry(step);
                 return self.finish(step);
@@ -176,8 +168,9 @@ impl Releasing {
 
         if !self.renews_for_job() {
             self.note_expiry(step);
-        } else if step.requests.is_idle() && step.now >= self.send_at {
-            self.renew(step);
+        } else if step.requests.is_idle() && step.now >= self.lease.due_at() {
+            // The timeout leaves time for a retry.
+            self.lease.renew(step.candidacy.cap_at_stop(step.now + step.timing.retry_limit()), step);
         }
         Phase::Releasing(self)
     }
@@ -190,7 +183,7 @@ impl Releasing {
         let Some(wait) = &mut self.clean_up else { return };
         let is_stopping = step.candidacy.is_stopping();
         let grace_end = step.now + step.timing.grace_period;
-        let is_still_postponed = step.job.starting_until.is_some() && self.lease == OwnLease::MayBeHeld;
+        let is_still_postponed = step.job.starting_until.is_some() && self.fate == LeaseFate::MayBeHeld;
 
         match (wait.has_overrun, is_stopping) {
             // A stop gives the job a grace period of its own.
@@ -200,7 +193,7 @@ impl Releasing {
             }
             // The process should exit before the lease expires. A job that is just returning still gets a moment.
             (true, true) => {
-                let half_of_rest = wait.deadline.saturating_duration_since(step.now) / 2;
+                let half_of_rest = self.lease.deadline().saturating_duration_since(step.now) / 2;
                 let limit = half_of_rest.min(step.timing.grace_period).max(LAST_MOMENT);
                 wait.overrun_at = wait.overrun_at.min(step.now + limit);
             }
@@ -208,21 +201,6 @@ impl Releasing {
             (false, false) if is_still_postponed => {}
             (false, _) => wait.overrun_at = wait.overrun_at.min(grace_end),
         }
-    }
-
-    /// Renews or restores the lease, so that no other instance leads during the clean-up. The timeout leaves time for a retry.
-    fn renew(&mut self, step: &mut Step<'_>) {
-        let Some(wait) = &mut self.clean_up else { return };
-        // The store may extend the lease even if its answer never arrives.
-        self.expires_at = step.now + step.timing.ttl;
-        wait.needs_verifying = false;
-        let action = if wait.must_restore {
-            step.restore_action(self.token, wait.deadline)
-        } else {
-            Action::Renew { token: self.token }
-        };
-        wait.must_restore = false;
-        step.send(action, step.candidacy.cap_at_stop(step.now + step.timing.retry_limit()));
     }
 
     /// Handles the answer to a renewal or a restore that arrives after the term, and plans the next request. During the
@@ -234,30 +212,22 @@ impl Releasing {
         step: &mut Step<'_>,
     ) -> Phase {
         let sent_at = request.sent_at;
-        let was_renewal = matches!(request.action, Action::Renew { .. });
         self.send_at = step.now;
-        match (result, &mut self.clean_up) {
-            (Ok(Answer::Renewed { .. }), None) => {}
-            (Ok(Answer::Renewed { resign, .. }), Some(wait)) => {
-                wait.deadline = step.timing.deadline(sent_at);
-                wait.is_limited |= resign;
-                // A doubt about the lease that arose after this renewal was sent needs another renewal at once.
-                if !wait.needs_verifying {
-                    self.send_at = leading::next_renewal(sent_at, step);
+        match self.lease.answered(request, result, step) {
+            Renewal::Extended { resign, .. } => {
+                step.emit(Effect::LeaseKept { sent_at, deadline: self.lease.deadline() });
+                if let Some(wait) = &mut self.clean_up {
+                    wait.is_limited |= resign;
                 }
             }
-            (Ok(answer), Some(wait)) if was_renewal && answer.lacks_term_of(step.id) => {
-                wait.must_restore = true;
-            }
-            // The store has refused, so there is nothing left to renew.
-            (Ok(answer), _) => {
-                self.lease = if answer == Answer::Vacant { OwnLease::Vanished } else { OwnLease::Gone };
+            // The restore is sent only for a clean-up, and otherwise the release.
+            Renewal::Missing => {}
+            Renewal::Refused(answer) => {
+                self.fate = if answer == Answer::Vacant { LeaseFate::Vanished } else { LeaseFate::Gone };
                 step.note_holder(Operation::Renew, answer);
             }
-            (Err(error), wait) => {
-                if wait.is_some() {
-                    self.send_at = step.now + step.timing.retry_pause();
-                }
+            Renewal::Failed(error) => {
+                self.lease.retry_at(step.now + step.timing.retry_pause());
                 // If the term expired before any renewal had failed, the user has yet to learn the cause.
                 // Only a renewal from before the deadline says why the term expired.
                 let was_sent_during_term = sent_at < self.ended_at;
@@ -274,7 +244,7 @@ impl Releasing {
         let has_term_failed = self.has_term_failed();
         let Some(wait) = &mut self.clean_up else { return Phase::Releasing(self) };
         match *input {
-            Input::JobFailed { token } if token == self.token => wait.is_limited = true,
+            Input::JobFailed { token } if token == self.lease.token => wait.is_limited = true,
             // A clean-up that has panicked is like a failed job: this instance pauses, and ranks lower among the
             // standbys. A term that had already failed does not lower the rank again.
             Input::CleanUpFailed => {
@@ -287,8 +257,7 @@ impl Releasing {
             // A broken connection for notifications can mean that the store has lost its data. The job still relies on
             // the lease, so a renewal verifies it at once.
             Input::RenewNow | Input::NotificationsLost | Input::NotificationsRestored => {
-                wait.needs_verifying = true;
-                self.send_at = step.now;
+                self.lease.verify_by(step.now);
             }
             // The remaining inputs concern another term, or no longer matter now that this term has ended.
             _ => {}

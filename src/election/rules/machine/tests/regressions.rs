@@ -103,11 +103,15 @@ impl Stage {
     /// What this instance can prove, the store must hold for longer.
     fn expect_proof(&self) {
         if let Phase::Leading(term) = &self.machine.phase
-            && Instant::from_millis(self.now) < term.deadline
+            && Instant::from_millis(self.now) < term.lease.deadline()
         {
             let (token, end) = self.lease.expect("a leader without a lease");
-            assert_eq!(token, term.token, "at {} ms", self.now);
-            assert!(Instant::from_millis(end) > term.deadline, "at {} ms the lease ends at {end}", self.now);
+            assert_eq!(token, term.lease.token, "at {} ms", self.now);
+            assert!(
+                Instant::from_millis(end) > term.lease.deadline(),
+                "at {} ms the lease ends at {end}",
+                self.now
+            );
         }
     }
 
@@ -329,7 +333,7 @@ fn between_the_latest_renewal_and_the_deadline_lies_a_quarter_of_the_ttl_for_eve
             machine.handle(now, NO_JOB, Input::Answer { op, result: answer }, &mut out);
             answer = renewed();
             let Phase::Leading(term) = &machine.phase else { panic!("{options:?}: not leading") };
-            let room = term.deadline.saturating_duration_since(machine.wake_at());
+            let room = term.lease.deadline().saturating_duration_since(machine.wake_at());
             assert!(room >= timing.ttl / 4, "{options:?}: {room:?}");
         }
     }

@@ -109,3 +109,12 @@ fn an_expired_lease_is_taken_back_once_and_never_from_another_instance() {
     );
     assert!(!scene.machine.relies_on_lease());
 }
+
+#[test]
+fn its_deadline_counts_from_the_proof_that_the_server_is_the_primary() {
+    let mut scene = stepped_down(DEFAULT_GRACE);
+    let proved_at = Some(Instant::from_millis(500));
+    scene.wakes(600, &["renew 7 by 766"]);
+    scene.answer(610, Ok(Answer::Renewed { left: 500 * MS, resign: false, proved_at }), &[]);
+    assert_eq!(scene.kept_until, Some(500 + 950));
+}

@@ -52,6 +52,10 @@ impl Election {
                 Effect::Renewed { sent_at, deadline, left } => {
                     inputs.extend(self.extend_term(sent_at, deadline, left));
                 }
+                Effect::LeaseKept { sent_at, deadline } => {
+                    self.shared.update_status(|status| status.renewed_at = Some(sent_at));
+                    self.shared.set_lease_until(Some(deadline));
+                }
                 Effect::Demoted { token, reason } => {
                     // Read first, since the demotion interrupts the call.
                     let is_in_call = self.shared.call_stage(token).is_some();

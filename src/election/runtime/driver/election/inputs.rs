@@ -203,17 +203,10 @@ impl Election {
     fn note_answer(&self, answer: &Answer) {
         let round_trip = self.sent_at.elapsed();
         match answer {
-            // The machine extends a running term, with `Effect::Renewed`.
-            Answer::Renewed { .. } if self.term.is_promoted() => {}
+            // The machine moves the deadline, with `Effect::Renewed` or `Effect::LeaseKept`.
+            Answer::Renewed { .. } => {}
             // The machine restores the lease, or ends the term as lost.
             _ if self.term.is_promoted() && answer.lacks_term_of(&self.id) => {}
-            // The term has ended, and the lease was renewed for its clean-up. The job reads the new deadline through
-            // `Leadership::lease_remaining`.
-            Answer::Renewed { .. } => {
-                let protected_until = self.timing.deadline(self.sent_at);
-                self.shared.update_status(|status| status.renewed_at = Some(self.sent_at));
-                self.shared.set_lease_until(Some(protected_until));
-            }
             // Raising the floor leaves the lease alone.
             Answer::Recorded => {}
             // Any other answer, even a newly acquired lease, means that the latest term's lease is gone.
