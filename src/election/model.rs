@@ -20,7 +20,7 @@ mod term;
 
 pub(crate) use answer::{Answer, HeldLease, JobAnswer, NO_EXPIRY_ADVICE, PARKED_PREFIX, ScriptReply};
 pub(crate) use checkpoint::{
-    Checkpoint, CheckpointValue, CheckpointVersion, KnownCheckpoint, MAX_CHECKPOINT_BYTES,
+    Checkpoint, CheckpointValue, CheckpointVersion, KnownCheckpoint, MAX_CHECKPOINT_BYTES, Progress,
 };
 pub use error::{Error, ErrorKind, Operation, WorkResult};
 pub use event::{Demotion, Reason};

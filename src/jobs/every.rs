@@ -40,13 +40,13 @@ impl Builder {
     /// - After any other error, a panic or a call of [`Leadership::fail`], another instance takes over and repeats the run. It
     ///   does so at once, unless there is a [`retry_backoff`](Self::retry_backoff). Each instance tries at most once in each
     ///   [`wait`](Self::wait). The start of the error's text is stored in Redis.
-    /// - Runs overlap only if one outlasts its lease. By default, one failed renewal ends the term, but the run keeps
-    ///   the lease until it returns. To let it go on undisturbed, set [`renew_error`](Self::renew_error) to `Retry`.
+    /// - Runs overlap only if one outlasts its lease. An outage of Redis can end the term, but the run keeps the lease, or
+    ///   [takes it back](crate::guide::guarantees#an-outage-of-redis), until it returns.
     /// - A run includes the jobs that it [spawns](Leadership::spawn): it waits for them, and succeeds only if they do.
     /// - Under a [`heartbeat`](Self::heartbeat), only the runs are watched.
     ///
     /// A successful run is repeated only if its result does not reach the store before another instance leads: its process
-    /// dies, is cut off, or loses its lease after the [`grace_period`](Self::grace_period), or the store loses data. While the group's record cannot be
+    /// dies, is cut off, or loses its lease after the [`grace_period`](Self::grace_period), or the store loses data while no instance that knows of the run is running. While the group's record cannot be
     /// read, the job waits, and [`on_error`](Self::on_error) gets the cause. A leader that
     /// [cannot connect](crate::guide::redis#when-the-leader-cannot-connect) for that makes way for another.
     ///

@@ -109,7 +109,7 @@ impl CallError {
         Self { outcome, ..self }
     }
 
-    pub(super) fn with_code(self, code: ErrorCode) -> Self {
+    pub(crate) fn with_code(self, code: ErrorCode) -> Self {
         Self { code: Some(code), ..self }
     }
 
@@ -136,6 +136,12 @@ impl CallError {
     /// Whether the server has refused the command, and will until somebody changes a setting.
     pub(crate) fn is_refused_for_good(&self) -> bool {
         self.outcome() == Outcome::Refused && self.class() == ErrorClass::Permanent
+    }
+
+    /// Whether no working server was found: the connection has failed, or the server is still loading its data.
+    pub(crate) fn found_no_server(&self) -> bool {
+        let is_refusal = self.outcome == Outcome::Refused && self.code() != Some(ErrorCode::Loading);
+        !is_refusal && !self.needs_long_pause()
     }
 
     /// Whether the server refused the user or the password. Other servers would do the same, and trying them can lock the

@@ -13,11 +13,11 @@ use super::world::run;
 use crate::base::Instant;
 use crate::election::model::{
     Action, Answer, CountedReplicas, FollowUpScript, Hold, InstanceId, JobAnswer, JobScript, LeaseOperation,
-    LeaseScript, ScriptReply,
+    LeaseScript, Progress, ScriptReply,
 };
 use crate::election::rules::machine::{Effect, Input, Moment, UserCodeState};
 use crate::election::store::Lease;
-use crate::redis::CallError;
+use crate::redis::{CallError, Outcome};
 
 /// A mistake that the code could make.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -142,6 +142,22 @@ pub(super) enum Bug {
     /// A deadline counts from the renewal, although the Sentinels last named its server before that.
     DeadlineIgnoresProof,
 
+    // Outages.
+    /// A renewal that finds no server ends the term at once.
+    RenewalNotRepeated,
+    /// A job takes its lease back only from a server that has its record.
+    TakenBackOnlyWithRecord,
+    /// A standby that comes out of an outage wins an expired lease at once.
+    RunningJobNotAwaited,
+    /// So it does if its attempt has hung without failing.
+    LateAttemptWins,
+    /// A leader does not end the parking.
+    ParkingNotEnded,
+    /// A lease that was taken back ends it.
+    TakenBackLeaseEndsParking,
+    /// A former leader keeps its checkpoint to itself.
+    NothingOffered,
+
     // What strict mode adds.
     /// A win counts that too few replicas have acknowledged.
     UnacknowledgedWinCounts,
@@ -212,6 +228,9 @@ impl Bug {
             | (Self::FenceIgnored, Input::FenceAhead { .. })
             | (Self::DoubtIgnored, Input::RenewNow)
             | (Self::StopIgnored, Input::Stop) => Input::Tick,
+            (Self::RenewalNotRepeated, Input::Answer { op, result: Err(error) }) => {
+                Input::Answer { op, result: Err(error.with_outcome(Outcome::Refused)) }
+            }
             (Self::FailedStepDownIsPlain, Input::StepDownFailed { pause }) => Input::StepDown { pause },
             (Self::UnconfirmedWinIsFloor, Input::Answer { op, result: Ok(Answer::Held(mut holding)) }) => {
                 holding.strict = None;
@@ -321,7 +340,7 @@ impl Bug {
                 LeaseScript::Renew { .. },
                 answer @ (Answer::Held(_) | Answer::Vacant),
             ) => {
-                *answer = Answer::Renewed { left: ttl, resign: false, proved_at: None };
+                *answer = Answer::Renewed { left: ttl, resign: false, proved_at: None, parked_at: None };
             }
             (Self::VolunteerIgnored, LeaseScript::Job(JobScript::SeekVolunteer { .. }), answer) => {
                 *answer = Answer::Recorded;
@@ -344,6 +363,9 @@ impl Bug {
             }
             (Self::HoldNotRestarted, LeaseScript::FollowUp(FollowUpScript::ConfirmDataSet { .. }), _) => {
                 server.keys.lost_at = before.lost_at.or(server.keys.lost_at);
+            }
+            (Self::TakenBackLeaseEndsParking, LeaseScript::Restore { .. }, Answer::Renewed { .. }) => {
+                server.keys.lost_at = None;
             }
             (Self::RenewalRecordsNoEnd, LeaseScript::Renew { .. }, _) => {
                 if let (Some(before), Some(term)) = (before.term, term) {
@@ -399,6 +421,22 @@ impl Bug {
             (Self::NewServerTrusted, _) => server.keys.server = Some(server.id.clone()),
             (Self::YoungServerTrusted, _) if server.keys.server.is_none() => {
                 server.age = ServerAge::Fixed(Duration::MAX);
+            }
+            (Self::TakenBackOnlyWithRecord, LeaseScript::Restore { token, has_lapsed: true, .. })
+                if term.as_ref().is_none_or(|term| term.token != *token) =>
+            {
+                call.script = LeaseScript::Renew { token: *token };
+            }
+            (Self::RunningJobNotAwaited, LeaseScript::Acquire { after_outage, .. }) => {
+                (*after_outage, call.jitter) = (false, Duration::from_secs(3600));
+            }
+            (Self::LateAttemptWins, _) => call.jitter = Duration::from_secs(3600),
+            (Self::ParkingNotEnded, LeaseScript::Restore { ends_parking, .. }) => *ends_parking = None,
+            (
+                Self::NothingOffered,
+                LeaseScript::Acquire { .. } | LeaseScript::Look | LeaseScript::Release { .. },
+            ) => {
+                call.progress = Progress::default();
             }
             (Self::FlushIgnored, _) => server.has_dropped_keys = false,
             (Self::EarlyLossIsAWin, LeaseScript::Acquire { .. }) if lease.is_none() => {
@@ -522,6 +560,20 @@ fn every_planted_bug_of_lockouts_and_fences_breaks_its_promise() {
     }
 }
 
+#[test]
+fn every_planted_bug_about_outages_costs_the_job() {
+    for (bug, promise) in [
+        (Bug::RenewalNotRepeated, "loses its term in a short outage"),
+        (Bug::TakenBackOnlyWithRecord, "a second run begins"),
+        (Bug::RunningJobNotAwaited, "a second run begins"),
+        (Bug::LateAttemptWins, "a second run begins"),
+        (Bug::ParkingNotEnded, "nobody has done the job"),
+        (Bug::NothingOffered, "reads checkpoint"),
+    ] {
+        find(bug, Conditions::Outages, promise);
+    }
+}
+
 /// Promise 1 holds with default options, whatever the primary loses.
 #[test]
 #[ignore = "slow"]
@@ -534,6 +586,7 @@ fn every_planted_bug_about_lost_data_lets_two_lead() {
         Bug::FlushIgnored,
         Bug::OldPrimaryTrusted,
         Bug::DeadlineIgnoresProof,
+        Bug::TakenBackLeaseEndsParking,
     ] {
         find(bug, Conditions::Loss, "is promoted while");
     }

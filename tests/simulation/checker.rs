@@ -26,6 +26,8 @@ pub(super) struct Checker {
     ended: HashMap<u64, Ended>,
     /// When the last lease ended, if nobody has won since.
     pub(super) vacant_since: Option<Nanos>,
+    /// When a lease last expired.
+    pub(super) expired_at: Nanos,
     pub(super) expiries_in_a_row: usize,
     /// How many terms in a row have expired, failed or were short, and when the last one began.
     pub(super) unstable_terms: usize,
@@ -97,7 +99,7 @@ impl Checker {
             conditions,
             exact: is_strict
                 || plan.has_planned_failovers()
-                || matches!(conditions, Conditions::Calm | Conditions::Within | Conditions::Loss),
+                || !matches!(conditions, Conditions::Outside | Conditions::Failover),
             broken: None,
             figures: Figures { worlds: 1, ..Figures::default() },
             last_token: 0,
@@ -107,6 +109,7 @@ impl Checker {
             clock_spread_us: plan.clock_spread().div_ceil(1000),
             ended: HashMap::new(),
             vacant_since: None,
+            expired_at: 0,
             expiries_in_a_row: 0,
             unstable_terms: 0,
             won_at: 0,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::plan::{Nanos, PacketFaults, Settings};
 use crate::base::Instant;
 use crate::election::model::{
-    Action, Group, Hold, InstanceId, KnownCheckpoint, LeaseOperation, LeaseScript, Reason,
+    Action, Group, Hold, InstanceId, KnownCheckpoint, LeaseOperation, LeaseScript, Progress, Reason,
 };
 use crate::election::rules::machine::{Input, Machine};
 use crate::election::store::evaluation::Evaluation;
@@ -254,11 +254,15 @@ impl Instance {
         if let (LeaseScript::Release { reason, .. }, Some(demotion)) = (&mut script, self.last_demotion) {
             *reason = demotion.reason.as_str();
         }
-        let checkpoint = match script {
-            LeaseScript::Renew { token } | LeaseScript::Restore { token, .. } => {
-                self.checkpoint.of_term(token)
+        let latest_term = self.machine.as_ref().and_then(Machine::latest_term);
+        let progress = match (&script, latest_term) {
+            (&LeaseScript::Renew { token }, _) => {
+                Progress { checkpoint: self.checkpoint.of_term(token), ..Progress::default() }
             }
-            _ => None,
+            (&LeaseScript::Restore { token, .. }, _) | (_, Some(token)) => {
+                Progress { token, checkpoint: self.checkpoint.latest(), period: None }
+            }
+            (_, None) => Progress::default(),
         };
         let timing = &self.settings.timing;
         LeaseOperation {
@@ -267,7 +271,8 @@ impl Instance {
             ttl: timing.ttl,
             strict: timing.strict,
             script,
-            checkpoint,
+            jitter: timing.jitter,
+            progress,
         }
     }
 

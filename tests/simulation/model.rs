@@ -1,6 +1,7 @@
 //! Compares the model of the scripts with the real ones: the same random commands must have the same answers.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 use std::time::{Duration, Instant as Timer};
 
 use servers::{Admin, Reply, Server, wait_until};
@@ -11,8 +12,8 @@ use super::server::{Ask, GoAsk, Server as Model, ServerAge};
 use super::{number, seed};
 use crate::base::Instant;
 use crate::election::model::{
-    Action, Answer, CountedReplicas, DataSetId, FollowUpScript, Group, HIGHEST_FLOOR, InstanceId, JobAnswer,
-    JobScript, LeaseOperation, LeaseScript, Rank, Strictness,
+    Action, Answer, Checkpoint, CountedReplicas, DataSetId, FollowUpScript, Group, HIGHEST_FLOOR, InstanceId,
+    JobAnswer, JobScript, LeaseOperation, LeaseScript, Progress, Rank, Strictness,
 };
 use crate::election::rules::succession::SHORT_TERM;
 use crate::election::store::sealed::Open;
@@ -53,6 +54,8 @@ struct Pair<'a> {
     model: Model,
     /// The time of both clocks, which only the test moves.
     now: Nanos,
+    /// What the next operation carries.
+    progress: Progress,
 }
 
 /// Makes the scripts read the time, the uptime and the number of flushes from a key, so that they are the
@@ -82,7 +85,14 @@ impl<'a> Pair<'a> {
         model.lineage = DataSetId::from(lineage.expect("the server tells it").trim());
         model.id = model.lineage.clone();
         model.age = ServerAge::Fixed(100 * TTL);
-        let mut pair = Self { admin, session, group: Group::new(name).expect("a good name"), model, now: 0 };
+        let mut pair = Self {
+            admin,
+            session,
+            group: Group::new(name).expect("a good name"),
+            model,
+            now: 0,
+            progress: Progress::default(),
+        };
         pair.advance(Duration::ZERO);
         pair
     }
@@ -121,7 +131,8 @@ impl<'a> Pair<'a> {
             ttl,
             strict,
             script,
-            checkpoint: None,
+            jitter: Duration::ZERO,
+            progress: std::mem::take(&mut self.progress),
         };
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
         let bug = PLANTED_BUG.take();
@@ -136,9 +147,9 @@ impl<'a> Pair<'a> {
         let model = model.map(|answer| if answer == Answer::HandedOver { Answer::Released } else { answer });
         let same = match (&real, &model) {
             (
-                Ok(Answer::Renewed { left: a, resign: real, .. }),
-                Ok(Answer::Renewed { left: b, resign: model, .. }),
-            ) => real == model && near(Some(*a), Some(*b)),
+                Ok(Answer::Renewed { left: a, resign: real, parked_at: real_at, .. }),
+                Ok(Answer::Renewed { left: b, resign: model, parked_at: model_at, .. }),
+            ) => (real, real_at) == (model, model_at) && near(Some(*a), Some(*b)),
             (Ok(Answer::Held(a)), Ok(Answer::Held(b))) => {
                 (&a.holder, a.token, a.ttl, a.strict) == (&b.holder, b.token, b.ttl, b.strict)
                     && near(a.remaining, b.remaining)
@@ -194,7 +205,7 @@ impl<'a> Pair<'a> {
             }
             _ => None,
         };
-        const FIELDS: [&str; 15] = [
+        const FIELDS: [&str; 20] = [
             "token",
             "holder",
             "attempt",
@@ -210,6 +221,11 @@ impl<'a> Pair<'a> {
             "server",
             "lost_at",
             "acknowledged",
+            "kept",
+            "waited",
+            "run",
+            "saved",
+            "checkpoint",
         ];
         let command = [&["HMGET", self.group.term()], &FIELDS[..]].concat();
         let fields: Vec<_> = self
@@ -248,7 +264,14 @@ impl<'a> Pair<'a> {
             _ => self.model.lineage.clone(),
         });
         GroupKeys {
-            checkpoint: None,
+            checkpoint: fields[18]
+                .as_deref()
+                .zip(fields[19].as_deref())
+                .and_then(|(saved, value)| Checkpoint::parse(saved, value.as_bytes()))
+                .map(Arc::new),
+            kept: number(15),
+            waited: millis(16),
+            period: number(17),
             lease,
             term,
             resign: number(8),
@@ -479,9 +502,17 @@ fn the_model_of_the_scripts_does_what_the_scripts_do() {
                         attempts[who] += 1;
                         // No term has the token 0.
                         let token = token.max(1);
-                        let has_expired = dice.below(2) == 0;
-                        Action::Restore { token, attempt: attempts[who], rank: Rank::DEFAULT, has_expired }
-                            .into()
+                        let has_lapsed = dice.below(2) == 0;
+                        let lost_at = pair.model.keys.lost_at.map(|at| at.as_millis() as u64);
+                        let ends_parking = *dice.pick(&[None, lost_at, Some(1)]);
+                        Action::Restore {
+                            token,
+                            attempt: attempts[who],
+                            rank: Rank::DEFAULT,
+                            has_lapsed,
+                            ends_parking,
+                        }
+                        .into()
                     }
                 }
                 9..12 => Action::Release { token }.into(),
@@ -512,6 +543,11 @@ fn the_model_of_the_scripts_does_what_the_scripts_do() {
                 }
             };
             let strict = strict.then_some(Strictness { replicas, longest });
+            if !is_orderly && token > 0 && dice.below(3) == 0 {
+                let checkpoint =
+                    Checkpoint::parse(&format!("{token} {} 1", dice.below(3)), b"value").map(Arc::new);
+                pair.progress = Progress { token, checkpoint, period: *dice.pick(&[None, Some(1), Some(2)]) };
+            }
             let id = &ids[who];
             let kind = match pair.act(Manner { id, ttl, strict, ending }, action) {
                 Ok(Answer::Won { token, .. }) => {

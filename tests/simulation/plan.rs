@@ -57,14 +57,18 @@ pub(super) enum Conditions {
     /// evictions, and failovers to a replica that lags. Under Sentinel there are also partitions, and old
     /// primaries. There must still be one leader.
     Loss,
+    /// Default options and long jobs, while Redis hangs, restarts or is flushed, one outage at a time. An instance may
+    /// be deployed after each. That must cost no more than [`world::outages`](super::world) allows.
+    Outages,
 }
 
 impl Conditions {
-    pub(super) const ALL: [Self; 5] = [Self::Calm, Self::Within, Self::Outside, Self::Failover, Self::Loss];
+    pub(super) const ALL: [Self; 6] =
+        [Self::Calm, Self::Within, Self::Outside, Self::Failover, Self::Loss, Self::Outages];
 
     /// Whether a server can come back with old data, or be replaced by one that has it.
     pub(super) fn has_old_data(self) -> bool {
-        matches!(self, Self::Failover | Self::Loss)
+        matches!(self, Self::Failover | Self::Loss | Self::Outages)
     }
 }
 
@@ -226,6 +230,9 @@ impl Plan {
     pub(super) fn draw(seed: u64, conditions: Conditions) -> Self {
         let mut seeds = Seed::new(seed);
         let dice = &mut seeds;
+        if conditions == Conditions::Outages {
+            return Self { seed, ..Self::draw_outages(dice) };
+        }
         let ttl = *dice.pick(&[100, 300, 1_000, 1_000, 5_000, 5_000, 30_000]);
         let fails_over = conditions == Conditions::Failover;
         let replicas = if conditions.has_old_data() { *dice.pick(&[0, 1, 1, 2, 2, 2, 3, 3]) } else { 0 };
@@ -302,6 +309,42 @@ impl Plan {
             plan.add_move(dice);
         }
         plan.settled()
+    }
+
+    /// The plan of a world in [`Conditions::Outages`].
+    fn draw_outages(dice: &mut Seed) -> Self {
+        let timing = Options::default().check().expect("the defaults keep to the rules");
+        let ttl = nanos(timing.ttl);
+        let instances = Vec::from_iter((0..2 + dice.below(3)).map(|_| Settings {
+            timing,
+            ppm: dice.below(20_001) as i64 - 10_000,
+            origin: dice.below(1 << 50),
+            works: true,
+            ends_in_callback: false,
+            has_reader: false,
+            priority: 0,
+        }));
+
+        let mut faults = Vec::new();
+        for round in 1..=10 {
+            // The longest job has ended by then, and the next term is older than any snapshot.
+            let at = round * 16 * ttl + dice.below(ttl);
+            let steps = dice.below(8) as usize;
+            let outages =
+                [FaultKind::Freeze, FaultKind::Restart, FaultKind::LoseData, FaultKind::Rewind(steps)];
+            let (kind, lasts) = match dice.below(5) {
+                0 => (FaultKind::Flush, 0),
+                _ => (dice.pick(&outages).clone(), draw_length(dice, ttl)),
+            };
+            faults.push(Fault { at, lasts, kind });
+
+            // A stop has time for one call after the outage, and another instance remains.
+            let at = at + lasts + ttl / 10 + dice.below(ttl);
+            let kind = FaultKind::Stop(dice.below(instances.len() as u64) as usize);
+            faults.push(Fault { at, lasts: 3 * ttl, kind });
+        }
+        let conditions = Conditions::Outages;
+        Self { conditions, instances, checks_token: 0b1111, faults, ..Self::default() }.settled()
     }
 
     /// Moves the server during the last fault. Some instances restart meanwhile, and so forget the tokens that they have seen.

@@ -27,7 +27,7 @@ pub(super) fn search(
     effort: Effort,
 ) -> Result<Vec<(Conditions, Figures)>, String> {
     // Most worlds have only faults that the promises cover.
-    let shares = [10, 60, 10, 5, 15];
+    let shares = [10, 57, 10, 5, 15, 3];
     let climates = Conditions::ALL.into_iter().zip(shares);
     let wanted = climates.filter(|(conditions, _)| only.is_none_or(|only| only == *conditions));
     let found = wanted.map(|(conditions, share)| {

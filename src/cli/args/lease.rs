@@ -84,7 +84,7 @@ impl LeaseOptions {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum OnRenewError {
-    /// Step down immediately and rejoin after --wait
+    /// Step down, unless a quick reconnect helps, and rejoin after --wait
     Demote,
     /// Keep leading and retry until the lease's deadline
     Retry,

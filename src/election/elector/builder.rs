@@ -688,7 +688,10 @@ impl Builder {
 
     /// What the leader does when a renewal fails.
     ///
-    /// A renewal may take until the leader's deadline. With `Retry`, each attempt gets a sixth of ttl, but at least 20
+    /// A renewal fails if Redis refuses it, or if it finds no working server within the call limit: half the ttl, and at most
+    /// 2 s. So a reconnect or a quick restart of Redis ends no term.
+    ///
+    /// A reply may take until the leader's deadline. With `Retry`, each attempt gets a sixth of ttl, but at least 20
     /// ms and at most 2 s.
     ///
     /// Defaults to [`RenewErrorPolicy::Demote`].

@@ -1,17 +1,17 @@
 //! The value that a leader leaves for its successors.
 //!
-//! The store orders the writes. The instance remembers the latest one, so that the driver's renewals notice its loss and
-//! put it back.
+//! The store orders the writes. The instance remembers the latest one, so that the driver's requests notice its loss and
+//! put it back, also after the term. The same goes for the last completed period of `every`.
 
 use std::sync::Arc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use super::{DriverLink, Leadership, SharedState};
-use crate::base::{Instant, log, process_id};
+use crate::base::{Instant, log, process_id, unix_us};
 use crate::election::model::{
     Answer, Checkpoint, CheckpointValue, CheckpointVersion, Error, JobAnswer, JobScript, LeaseOperation,
-    LeaseScript, MAX_CHECKPOINT_BYTES,
+    LeaseScript, MAX_CHECKPOINT_BYTES, Progress,
 };
 use crate::redis::{CallError, ErrorClass};
 
@@ -74,9 +74,9 @@ impl Leadership {
     /// Leaves up to 64 KiB for the later leaders of this group or shard, such as a position in a log. It replaces the
     /// last checkpoint.
     ///
-    /// After `Ok`, every later term reads this value or a newer one, unless Redis loses it. The call waits until the replicas
-    /// that are in sync have it. After a loss, this instance puts it back with its lease. But if its term ends first, another
-    /// instance may read an older value, or none.
+    /// After `Ok`, every later term reads this value or a newer one. The call waits until the replicas that are in sync have it.
+    /// If Redis loses it, this instance puts it back, also after its term. Only if it cannot do so before the next term does that
+    /// read an older value, or none.
     ///
     /// It works for as long as the lease is held, so a clean-up can save after the term has ended. A loop therefore still
     /// needs [`check`](Self::check) or [`sleep`](Self::sleep).
@@ -146,8 +146,29 @@ impl Leadership {
         }
     }
 
-    /// Calls a script that needs the lease. Repeats it while a passing fault is in the way, and the lease is held.
+    /// Notes when the last successful run of `every` started.
+    pub(crate) fn note_completed_period(&self, started_at: SystemTime) {
+        self.shared.lock().period = Some(unix_us(started_at));
+    }
+
+    /// Calls a script that needs the lease. The time that it takes after the term is not the job's fault.
     fn call_as_holder(
+        &self,
+        link: &DriverLink,
+        script: JobScript,
+        failed: impl Fn(CallError) -> Error,
+    ) -> Result<JobAnswer, Error> {
+        let began_at = Instant::now();
+        let result = self.call_until_answered(link, script, failed);
+        let mut state = self.shared.lock();
+        if let Some(ended_at) = state.ended_at {
+            state.time_in_calls += began_at.max(ended_at).elapsed();
+        }
+        result
+    }
+
+    /// Repeats the script while a passing fault is in the way, and the lease is held.
+    fn call_until_answered(
         &self,
         link: &DriverLink,
         script: JobScript,
@@ -178,7 +199,7 @@ impl Leadership {
             if error.class() == ErrorClass::Permanent || Instant::now() + pause >= give_up_at {
                 return Err(failed(error));
             }
-            thread::sleep(pause);
+            thread::sleep(pause.min(self.lease_remaining()));
             pause = LONGEST_PAUSE.min(2 * pause);
         }
     }
@@ -210,6 +231,21 @@ impl SharedState {
     /// The checkpoint that the term with this token has last read or saved.
     pub(crate) fn checkpoint_of(&self, token: u64) -> Option<Arc<Checkpoint>> {
         self.lock().checkpoint.of_term(token)
+    }
+
+    /// All that this instance can put back for its latest term, which has this token.
+    pub(crate) fn progress(&self, token: u64) -> Progress {
+        let state = self.lock();
+        Progress { token, checkpoint: state.checkpoint.latest(), period: state.period }
+    }
+
+    pub(crate) fn knows_progress(&self) -> bool {
+        let state = self.lock();
+        state.checkpoint.exists() || state.period.is_some()
+    }
+
+    pub(crate) fn time_in_calls_after_term(&self) -> Duration {
+        self.lock().time_in_calls
     }
 
     pub(crate) fn has_checkpoint(&self) -> bool {

@@ -145,6 +145,12 @@ pub(super) struct ElectorState {
     /// When this instance last began to wait for a parked lease.
     parked_since: Option<Instant>,
     pub(super) checkpoint: KnownCheckpoint,
+    /// When the last successful run of `every` started, by the store's clock in Unix µs.
+    pub(super) period: Option<u64>,
+    /// When the driver ended the latest term.
+    pub(super) ended_at: Option<Instant>,
+    /// For how long its clean-up has waited in calls for the checkpoint.
+    pub(super) time_in_calls: Duration,
     /// The process in which the last term began. The child of a fork does not hold its lease.
     pub(super) process: u32,
     pub(super) term: Option<ProvenTerm>,
@@ -246,6 +252,8 @@ impl ElectorState {
         self.last_token = Some(term.token);
         self.process = term.process;
         self.has_ended_early = false;
+        self.ended_at = None;
+        self.time_in_calls = Duration::ZERO;
         self.lease_until = Some(term.deadline);
         self.guards.covers_job = false;
         self.guards.reader_may_work = true;
@@ -553,6 +561,7 @@ impl SharedState {
             state.has_ended_early = true;
         }
         let now = Instant::now();
+        state.ended_at = Some(now);
         state.status.counters.demotions += 1;
         state.status.role = Role::Releasing;
         let term = state.term.take();

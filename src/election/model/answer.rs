@@ -41,6 +41,9 @@ pub enum Answer {
         /// When the server was last known to be the primary, if that needs a proof. The deadline counts from
         /// no later time.
         proved_at: Option<Instant>,
+        /// Set while the lease would be parked after a release: when the store noticed its loss, in its own Unix ms. That names
+        /// the loss, and so the server. Strict mode never sets it.
+        parked_at: Option<u64>,
     },
     /// To a release: the lease was deleted.
     Released,
@@ -62,9 +65,13 @@ pub enum Answer {
 }
 
 impl Answer {
-    /// Whether this answer to a renewal says that the store lacks the lease of the instance with this id, or its record.
-    pub(crate) fn lacks_term_of(&self, id: &InstanceId) -> bool {
-        matches!(self, Self::Vacant) || matches!(self, Self::Held(lease) if lease.holder == *id)
+    /// Whether this answer to a renewal says that the store lacks the term with this id and token, or its record. It may have
+    /// the lease of an earlier term instead.
+    pub(crate) fn lacks_term_of(&self, id: &InstanceId, token: u64) -> bool {
+        match self {
+            Self::Held(lease) => lease.holder == *id || lease.token.is_some_and(|other| other < token),
+            other => *other == Self::Vacant,
+        }
     }
 }
 

@@ -51,6 +51,22 @@ impl Checkpoint {
     }
 }
 
+/// What an instance knows of its job's progress. It puts that back if the store has lost it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(crate) struct Progress {
+    /// The token of the instance's latest term.
+    pub(crate) token: u64,
+    pub(crate) checkpoint: Option<Arc<Checkpoint>>,
+    /// When the last successful run of `every` started, by the store's clock in Unix µs.
+    pub(crate) period: Option<u64>,
+}
+
+impl Progress {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.checkpoint.is_none() && self.period.is_none()
+    }
+}
+
 /// What an instance knows of the checkpoint. It outlasts a term, since a restart of Redis often ends that.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct KnownCheckpoint {
@@ -68,6 +84,11 @@ impl KnownCheckpoint {
 
     pub(crate) fn of_term(&self, token: u64) -> Option<Arc<Checkpoint>> {
         self.latest.clone().filter(|_| self.token == token)
+    }
+
+    /// The checkpoint, whichever term has read or saved it.
+    pub(crate) fn latest(&self) -> Option<Arc<Checkpoint>> {
+        self.latest.clone()
     }
 
     pub(crate) fn next_version(&mut self, token: u64) -> CheckpointVersion {

@@ -11,7 +11,8 @@ use crate::lua::constants::LONGEST_LEASE_MS;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RenewErrorPolicy {
-    /// Step down at once, and contend again after `wait`. This is the conservative choice.
+    /// Step down if Redis refuses the renewal, or if reconnecting does not help within the call limit. Contend again after
+    /// `wait`. This is the conservative choice.
     #[default]
     Demote,
     /// Stay the leader, and try again until the deadline of the last successful renewal. If the term expires, contend
@@ -36,7 +37,7 @@ pub enum RenewErrorPolicy {
 ///
 /// - Each attempt and each renewal takes one more round trip, from the primary to its replicas. A win takes
 ///   another one to the primary.
-/// - Without enough replicas nobody can lead. With [`RenewErrorPolicy::Demote`], replicas that fall behind for a moment end the
+/// - Without enough replicas nobody can lead. With [`RenewErrorPolicy::Demote`], replicas that fall behind for a call limit end the
 ///   term; with [`RenewErrorPolicy::Retry`] the leader has until its deadline.
 /// - No term begins for one longest ttl at the group's first start, after a restart, a failover or a replica's full sync, and after the
 ///   group's cluster slot has moved.

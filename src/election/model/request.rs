@@ -3,10 +3,9 @@
 //! The state machine asks for an [`Action`]. A store executes a [`LeaseOperation`], which can also come
 //! from a job or from a session.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use super::checkpoint::{Checkpoint, CheckpointValue, CheckpointVersion};
+use super::checkpoint::{CheckpointValue, CheckpointVersion, Progress};
 use super::group::{Group, InstanceId};
 use super::rank::Rank;
 use super::strictness::{DataSetId, Strictness};
@@ -37,8 +36,9 @@ pub(crate) enum Action {
     /// Put back the lease of the term with this token, if the store has lost it and no later term has begun. `attempt` and
     /// `rank` are recorded as for a win.
     ///
-    /// A lease that `has_expired` is taken back for a job that still runs, and only if the store has the record of its term.
-    Restore { token: u64, attempt: u64, rank: Rank, has_expired: bool },
+    /// If its deadline `has_lapsed`, the lease is only taken back for a job that still runs. Otherwise it prevails over one that
+    /// was taken back, and `ends_parking` can repeat the `parked_at` of the last answer.
+    Restore { token: u64, attempt: u64, rank: Rank, has_lapsed: bool, ends_parking: Option<u64> },
     /// Delete the lease and notify the followers, if this id holds the lease with this token.
     Release { token: u64 },
     /// Read who holds the lease.
@@ -55,11 +55,13 @@ pub struct LeaseOperation {
     /// In whole milliseconds. An instance must always send the same ttl, because other instances may shorten its lease
     /// to the ttl that it was won with.
     pub(crate) ttl: Duration,
+    /// The longest random delay of its attempts.
+    pub(crate) jitter: Duration,
     pub(crate) strict: Option<Strictness>,
     pub(crate) script: LeaseScript,
-    /// The checkpoint that the term has last read or saved. A renewal answers `Vacant` if the store has lost it, and a
-    /// restore puts it back. Other scripts ignore it.
-    pub(crate) checkpoint: Option<Arc<Checkpoint>>,
+    /// A renewal answers `Vacant` if the store has lost this checkpoint. A restore puts all of it back. So do an attempt, a
+    /// look and a release, which *offer* it, unless another term has begun.
+    pub(crate) progress: Progress,
 }
 
 impl LeaseOperation {
@@ -71,7 +73,8 @@ impl LeaseOperation {
             ttl: Duration::ZERO,
             strict: None,
             script,
-            checkpoint: None,
+            jitter: Duration::ZERO,
+            progress: Progress::default(),
         }
     }
 
@@ -84,6 +87,15 @@ impl LeaseOperation {
     pub(crate) fn known_ttl(&self) -> Duration {
         let seen = if let LeaseScript::Acquire { seen_ttl, .. } = self.script { seen_ttl } else { self.ttl };
         self.ttl.max(seen).max(self.strict.map_or(self.ttl, |strict| strict.longest))
+    }
+
+    /// The progress that this operation offers before it does anything else.
+    pub(crate) fn offer(&self) -> Option<&Progress> {
+        let can_offer = matches!(
+            self.script,
+            LeaseScript::Acquire { .. } | LeaseScript::Look | LeaseScript::Release { .. }
+        );
+        (can_offer && !self.progress.is_empty()).then_some(&self.progress)
     }
 
     /// Whether this is a release that publishes a notification to the followers. A shard's release does not, because the
@@ -106,7 +118,7 @@ pub(crate) enum LeaseScript {
     /// See [`Action::Renew`].
     Renew { token: u64 },
     /// See [`Action::Restore`].
-    Restore { token: u64, attempt: u64, rank: Rank, has_expired: bool },
+    Restore { token: u64, attempt: u64, rank: Rank, has_lapsed: bool, ends_parking: Option<u64> },
     /// See [`Action::Release`]. The group's history records the `reason` why the term ended.
     Release { token: u64, reason: &'static str },
     /// See [`Action::Look`].
@@ -130,8 +142,8 @@ impl From<Action> for LeaseScript {
                 Self::Acquire { attempt, floor, wait, rank, after_outage, seen_ttl }
             }
             Action::Renew { token } => Self::Renew { token },
-            Action::Restore { token, attempt, rank, has_expired } => {
-                Self::Restore { token, attempt, rank, has_expired }
+            Action::Restore { token, attempt, rank, has_lapsed, ends_parking } => {
+                Self::Restore { token, attempt, rank, has_lapsed, ends_parking }
             }
             Action::Release { token } => Self::Release { token, reason: UNUSED },
             Action::Look => Self::Look,

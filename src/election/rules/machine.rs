@@ -193,6 +193,11 @@ impl Machine {
         }
     }
 
+    /// The token of this instance's last win, until another term has begun. That long, its requests carry the job's progress.
+    pub(crate) fn latest_term(&self) -> Option<u64> {
+        self.requests.latest_term
+    }
+
     /// Whether a release notification with this token says nothing new: this instance sent it, or has led since.
     pub(crate) fn is_outdated(&self, token: u64) -> bool {
         self.requests.has_won_since(token)
@@ -213,6 +218,10 @@ impl Phase {
             Input::SetBlocked(is_blocked) => self.set_blocked(is_blocked, step),
             Input::FenceAhead { highest } => self.fence_ahead(highest, step),
             Input::Stop => self.stop(step),
+            Input::OutageEnded => {
+                step.ranking.last_outage.ended(step.now, step.timing);
+                self
+            }
             // The other inputs concern only the present phase.
             input => match self {
                 Self::Following(following) => following.handle(&input, step),
@@ -245,7 +254,10 @@ impl Phase {
         if matches!(request.action, Action::RaiseFloor { .. }) {
             return self.raise_answered(result, step);
         }
-        if let Ok(Answer::Held(lease)) = &result {
+        // A renewal that finds an earlier term's lease is followed by a restore, which may replace that.
+        if let Ok(Answer::Held(lease)) = &result
+            && !matches!(request.action, Action::Renew { .. })
+        {
             step.compare_with_floor(lease, request.sent_at);
         }
 

@@ -111,6 +111,11 @@ impl LastOutage {
         self.recent_until = Some(sent_at + timing.ttl + timing.wait);
     }
 
+    /// Notes an outage that has just ended.
+    pub(crate) fn ended(&mut self, now: Instant, timing: &Timing) {
+        self.recent_until = self.recent_until.max(Some(now + timing.renewal_interval()));
+    }
+
     /// The store is back, so the outage stays recent only until the others have had time to reconnect and answer.
     pub(crate) fn call_succeeded(&mut self, now: Instant) {
         self.recent_until = self.recent_until.map(|until| until.min(now + OUTAGE_RESERVATION + RESERVATION));

@@ -37,6 +37,8 @@ pub(crate) enum Command {
     SendErrorEvent(Error),
     /// Renew the lease at once, because it seems to be gone.
     RenewNow,
+    /// The instance has just come out of an outage, which may have cut the lease's holder off too.
+    OutageEnded,
     /// Ask the store something that does not concern the machine, such as who leads.
     Ask { operation: Box<LeaseOperation>, done: Sender<Result<Answer, CallError>> },
     /// End the election.

@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::fmt::Display;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -57,13 +58,19 @@ pub(crate) struct Warnings {
     topics: Arc<Mutex<WarningLimit<Topic>>>,
     /// The recent errors of jobs, and when each came last.
     causes: Arc<Mutex<HashMap<String, Instant>>>,
+    /// Whether the present outage has had a warning.
+    has_warned_of_outage: Arc<AtomicBool>,
 }
 
 impl Warnings {
     /// `wait` is the longest time between the errors of one outage. After a clearly longer gap, an error counts as new.
     pub(crate) fn new(wait: Duration) -> Self {
         let topics = WarningLimit::new(SHORTEST_OUTAGE_PAUSE.max(2 * wait));
-        Self { topics: Arc::new(Mutex::new(topics)), causes: Arc::default() }
+        Self {
+            topics: Arc::new(Mutex::new(topics)),
+            causes: Arc::default(),
+            has_warned_of_outage: Arc::default(),
+        }
     }
 
     /// Logs an error of the store.
@@ -71,14 +78,22 @@ impl Warnings {
         self.log_as(Topic::Store(error.operation(), error.kind()), error);
     }
 
-    /// Logs the end of an outage.
+    /// Logs the end of an outage, at the level at which its errors were logged.
     pub(crate) fn log_recovery(&self, group: &str, failing_since: Instant) {
-        log::info!("group {group:?}: Redis is back after {:.1?}", failing_since.elapsed());
+        let message = format!("group {group:?}: Redis is back after {:.1?}", failing_since.elapsed());
+        if self.has_warned_of_outage.swap(false, Ordering::Relaxed) {
+            log::warn!("{message}");
+        } else {
+            log::info!("{message}");
+        }
     }
 
     /// Logs a warning, or only a debug message if the topic has had a warning recently.
     pub(super) fn log_as(&self, topic: Topic, message: &impl Display) {
         let warning = locked(&self.topics).count(topic, Instant::now());
+        if warning.is_some() && matches!(topic, Topic::Store(_, ErrorKind::Transient)) {
+            self.has_warned_of_outage.store(true, Ordering::Relaxed);
+        }
         log::repeated!(warning, message);
     }
 

@@ -281,6 +281,7 @@ impl ShardsBuilder {
             reports: unbounded(),
             draining: Vec::new(),
             waiting: Vec::new(),
+            recovered_at: None,
             stop_began_at: Instant::NEVER,
             stop_by: Instant::NEVER,
         };

@@ -65,6 +65,8 @@ pub(super) struct Coordinator {
     pub(super) draining: Vec<Sender<()>>,
     /// The callers of `wait_until_ready`, and until when they wait.
     pub(super) waiting: Vec<(Instant, Sender<Result<(), Error>>)>,
+    /// When a heartbeat last succeeded after a failure.
+    pub(super) recovered_at: Option<Instant>,
     /// `Instant::NEVER` until a stop begins.
     pub(super) stop_began_at: Instant,
     /// The deadline of the stop, after which nothing is sent to the store. `Instant::NEVER` until a stop begins.
@@ -329,6 +331,7 @@ impl Coordinator {
                 drop(state);
 
                 if let Some(since) = failing_since {
+                    self.recovered_at = Some(Instant::now());
                     self.runtime.warnings.log_recovery(self.runtime.group.name(), since);
                 }
                 Ok(reply)
@@ -364,6 +367,12 @@ impl Coordinator {
             match order {
                 ShardOrder::Start => self.start_election(name),
                 ShardOrder::SetCandidate(is_candidate) => {
+                    // The shard may only look free because its holder has yet to return from the same outage.
+                    if is_candidate
+                        && self.recovered_at.is_some_and(|at| at.elapsed() < self.runtime.timing.ttl)
+                    {
+                        self.send(&name, Command::OutageEnded);
+                    }
                     self.send(&name, Command::SetCandidate { is_candidate, done: None });
                 }
                 ShardOrder::Rebalance => {

@@ -316,6 +316,10 @@ impl MemoryState {
         let lease = operation.group.lease();
         let keys = self.groups.entry(lease.to_owned()).or_default();
         keys.expire(|end| end <= now);
+        if self.manual_clock.is_some() {
+            // A wait for the last holder's job would never end by this clock.
+            keys.waited = keys.term.as_ref().and_then(|term| term.until);
+        }
         // The choice of a successor depends on whether the group has recorded runs of a job. On Redis, the term key
         // shows that. This store keeps runs apart from the keys, so the flag must be copied.
         keys.standbys.terms.has_runs = self.records.has_runs(lease);

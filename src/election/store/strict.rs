@@ -182,7 +182,8 @@ mod tests {
             ttl,
             strict,
             script: action.into(),
-            checkpoint: None,
+            jitter: Duration::ZERO,
+            progress: Default::default(),
         }
     }
 
@@ -215,7 +216,7 @@ mod tests {
     #[test]
     fn a_win_or_a_renewal_without_a_quorum_fails_and_the_win_is_released() {
         let won = || Answer::Won { token: 7, ahead: Duration::ZERO };
-        let renewed = || Answer::Renewed { left: MS, resign: false, proved_at: None };
+        let renewed = || Answer::Renewed { left: MS, resign: false, proved_at: None, parked_at: None };
         for (action, answer, replicas, acknowledged, succeeds) in [
             (ACQUIRE, won(), 3, Ok(2), true),
             (ACQUIRE, won(), 3, Ok(1), false),
@@ -247,7 +248,7 @@ mod tests {
     #[test]
     fn a_new_data_set_is_confirmed_once_enough_replicas_have_acknowledged_it() {
         let parked = Answer::Held(HeldLease::lost(5 * MS));
-        let renewed = Answer::Renewed { left: MS, resign: false, proved_at: None };
+        let renewed = Answer::Renewed { left: MS, resign: false, proved_at: None, parked_at: None };
         for (action, answer) in [(ACQUIRE, &parked), (RENEW, &renewed)] {
             let operation = operation(action, 2, 5_000 * MS);
             let confirm = operation.followed_by(FollowUpScript::ConfirmDataSet { data_set: "here".into() });
@@ -271,7 +272,7 @@ mod tests {
     fn a_failure_to_forget_a_replica_costs_no_term() {
         for answer in [
             Answer::Won { token: 7, ahead: MS },
-            Answer::Renewed { left: MS, resign: false, proved_at: None },
+            Answer::Renewed { left: MS, resign: false, proved_at: None, parked_at: None },
         ] {
             assert_eq!(after_follow_up(Ok(answer.clone()), Err(error())).expect("it had its quorum"), answer);
         }

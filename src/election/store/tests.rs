@@ -67,7 +67,8 @@ impl TestInstance {
             ttl: self.ttl,
             script: script.into(),
             strict: self.strict,
-            checkpoint: None,
+            jitter: Duration::ZERO,
+            progress: Default::default(),
         }
     }
 
@@ -378,6 +379,8 @@ fn a_lease_expires_after_its_ttl(store: &TestStore<'_>) {
     (store.elapse)(a.ttl);
     expect_answer(b.look(), Answer::Vacant);
     expect_answer(a.renew(token), Answer::Vacant);
+    // The first release ends the term in the record.
+    expect_answer(a.release(token), Answer::Released);
     expect_answer(a.release(token), Answer::Vacant);
     assert!(b.win() > token);
     assert_eq!(expect_held(a.renew(token)).holder.as_str(), "b");

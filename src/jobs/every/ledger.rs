@@ -58,8 +58,10 @@ impl<'a> Ledger<'a> {
                 return Ok(DueCheck::Period(self.write_success(&run, record, updates)));
             }
 
-            let due = period.next_run(record.get(fields::PERIODIC_RUN), now);
-            if due > now {
+            let last_success = record.get(fields::PERIODIC_RUN);
+            let due = period.next_run(last_success, now);
+            if let Some(started_at) = last_success.filter(|_| due > now) {
+                self.leadership.note_completed_period(started_at);
                 return Ok(DueCheck::Period(announce(due, record, updates)));
             }
 
@@ -155,13 +157,15 @@ impl<'a> Ledger<'a> {
         }
     }
 
-    /// This instance's last success, if the record has neither that nor a later one.
+    /// This instance's last success, if the record has neither that nor a later one. The election puts back only its time.
     fn unrecorded_success(&self, record: &RawRecord) -> Option<RunRecord> {
         let counts = |started_at: &SystemTime| self.job.period.counts(*started_at, record.now());
         let recorded = record.get(fields::PERIODIC_RUN).filter(counts);
-        locked(&self.job.last_success)
-            .clone()
-            .filter(|run| counts(&run.started_at) && Some(run.started_at) > recorded)
+        let has_only_time = record.text(fields::PERIODIC_RUN) != record.text(fields::PERIODIC_RUN_SEEN);
+        let run = locked(&self.job.last_success).clone().filter(|run| counts(&run.started_at))?;
+        let is_unrecorded =
+            Some(run.started_at) > recorded || (Some(run.started_at) == recorded && has_only_time);
+        is_unrecorded.then_some(run)
     }
 
     /// Shows the period as the group's schedule. The empty `DECLARED_BY` says that no leader takes an operator's requests.

@@ -161,6 +161,7 @@ impl<'a> EveryTerm<'a> {
     fn record_success(&self, run: &RunRecord, asked_at: Instant) -> Result<UpcomingRun, Error> {
         // This instance does not repeat the run, whatever happens to the record.
         *locked(&self.job.last_success) = Some(run.clone());
+        self.leadership.note_completed_period(run.started_at);
         // Until then, a handover would only get this run repeated.
         let period_end = asked_at + between(run.started_at, self.job.period.end_of(run.started_at));
         let end_of_term = match self.retry_during_term(period_end, || self.ledger.end_with_success(run)) {

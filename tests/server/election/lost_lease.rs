@@ -221,13 +221,15 @@ fn a_new_process_does_not_win_on_a_promoted_replica_that_lagged() {
 }
 
 #[test]
-fn the_wait_after_a_failover_begins_with_the_next_renewal() {
+fn a_renewal_notices_a_failover_that_no_standby_has_seen() {
     let server = Server::start();
     let leader = long_lease(&server.url(), "job").start().expect("good options");
     leads(&leader);
-    server.command(&["HSET", &term_of(leader.key()), "server", "the old primary"]);
+    let term = term_of(leader.key());
+    server.command(&["HSET", &term, "server", "the old primary"]);
     renews_now(&mut server.admin(), &leader);
-    assert_eq!(server.command(&["HEXISTS", &term_of(leader.key()), "lost_at"]).int(), 1);
+    assert_ne!(server.command(&["HGET", &term, "server"]).text(), "the old primary");
+    wait_until(|| server.command(&["HEXISTS", &term, "lost_at"]).int() == 0);
 }
 
 #[test]

@@ -424,8 +424,12 @@ impl Fleet {
     fn handle(&mut self, address: &Address, input: Input) {
         let (now, hold, mut effects) = (self.moment(), self.hold, Vec::new());
         let Some(election) = self.election(address) else { return };
-        let job =
-            UserCodeState { alive_at: now.at, hold: election.works.then_some(hold), starting_until: None };
+        let job = UserCodeState {
+            alive_at: now.at,
+            hold: election.works.then_some(hold),
+            starting_until: None,
+            knows_progress: false,
+        };
         election.machine.handle(now, job, input, &mut effects);
         let (alarm, activity) = (election.machine.wake_at(), election.machine.activity(now.at));
         if std::mem::replace(&mut election.alarm, alarm) != alarm && alarm != Instant::NEVER {

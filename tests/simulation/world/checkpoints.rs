@@ -1,4 +1,5 @@
-//! A confirmed checkpoint never goes back, unless the primary loses it and no holder puts it back.
+//! A confirmed checkpoint never goes back, unless the primary loses it and no instance puts it back. Where only outages
+//! strike, an instance that knows it is always alive, so no term may read an older one.
 //!
 //! A job reads the checkpoint when its term begins, and saves one after each renewal and when it returns. Each value is
 //! the next number of a counter, which gives their true order. A copy of each save arrives again after later ones.
@@ -9,6 +10,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use super::super::chance::Chance;
+use super::super::plan::Conditions;
 use super::super::server::Ask;
 use super::World;
 use crate::election::model::{
@@ -23,6 +25,8 @@ pub(super) struct Checkpoints {
     counter: u64,
     /// The primary must have this value or a later one.
     due: u64,
+    /// The last value that was confirmed.
+    confirmed: u64,
     /// The copies of the latest saves, oldest first.
     late: VecDeque<LeaseOperation>,
 }
@@ -53,6 +57,7 @@ impl<C: Chance> World<'_, C> {
             let saved = Checkpoint { version, saved_at: at, value };
             self.instances[who].checkpoint.note(token, Some(Arc::new(saved)));
             self.checkpoints.due = number;
+            self.checkpoints.confirmed = number;
             self.checker.figures.checkpoints += 1;
         }
 
@@ -70,7 +75,8 @@ impl<C: Chance> World<'_, C> {
         let read = self.instances[who].operation(LeaseScript::Job(JobScript::ReadCheckpoint { token }));
         let Some(JobAnswer::Checkpoint(stored)) = self.call_primary(&read) else { return false };
         let found = value_of(self.instances[who].checkpoint.note(token, stored).as_deref());
-        let due = self.checkpoints.due;
+        let Checkpoints { due, confirmed, .. } = self.checkpoints;
+        let due = if self.plan.conditions == Conditions::Outages { confirmed } else { due };
         self.checker.holds(self.now, found >= due, || {
             format!("instance {who} reads checkpoint {found} after {due} was confirmed")
         });
@@ -91,7 +97,7 @@ impl<C: Chance> World<'_, C> {
 
     /// Once a server has renewed or restored a lease, it has the checkpoint that its holder knew.
     pub(super) fn note_renewed_checkpoint(&mut self, node: usize, call: &LeaseOperation) {
-        let Some(checkpoint) = call.checkpoint.as_deref() else { return };
+        let Some(checkpoint) = call.progress.checkpoint.as_deref() else { return };
         let stored = self.servers.nodes[node].server.keys.checkpoint.as_ref().map(|it| it.version);
         self.checker.holds(self.now, stored >= Some(checkpoint.version), || {
             format!("{} keeps its lease, and has not put its checkpoint back", call.id)

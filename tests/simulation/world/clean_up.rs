@@ -100,6 +100,10 @@ impl<C: Chance> World<'_, C> {
         let it = &self.instances[who];
         let grace = nanos(it.settings.timing.grace_period);
         let mut takes = self.chance.reaction(who, it.turns, grace);
+        // Some jobs outlast an outage, and the parking after it.
+        if self.plan.conditions == Conditions::Outages && it.stopping.is_none() && takes > grace / 2 {
+            takes = (4 * takes).min(5 * grace);
+        }
         // After the last fault no work hangs.
         if self.now + takes > self.plan.quiet_at {
             takes = takes.min(grace / 2).min(MS);
@@ -116,7 +120,7 @@ impl<C: Chance> World<'_, C> {
             it.asked.is_some_and(|(request, _)| matches!(request.action, Action::Restore { .. }));
         let is_lost = match input {
             Input::Answer { result: Ok(answer @ (Answer::Held(_) | Answer::Vacant)), .. } => {
-                was_restore || !answer.lacks_term_of(&it.id)
+                was_restore || !answer.lacks_term_of(&it.id, it.work.map_or(0, |work| work.token))
             }
             _ => false,
         };

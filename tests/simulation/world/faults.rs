@@ -177,6 +177,7 @@ impl<C: Chance> World<'_, C> {
             FaultKind::BrokenJobs { who, .. } => self.repair_jobs(who),
             FaultKind::PacketFaults(who, _) => self.instances[who].packet_faults = PacketFaults::default(),
             FaultKind::Deaf(who) => self.tell(who, Input::NotificationsRestored),
+            FaultKind::HoleOut(who) => self.tell(who, Input::OutageEnded),
             FaultKind::Restart | FaultKind::LoseData | FaultKind::Rewind(_) => {
                 if let Some(node) = self.struck[fault].take() {
                     self.come_up(node);

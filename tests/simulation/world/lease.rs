@@ -63,6 +63,9 @@ impl<C: Chance> World<'_, C> {
         let now = self.now;
         let Some((holder, token)) = before else { return };
         self.note(|| format!("server: the lease of {holder} ends: {cause:?}"));
+        if cause == Cause::Expired {
+            self.checker.expired_at = now;
+        }
         if after.is_none() {
             self.checker.vacant_since = Some(now);
             let expiries = &mut self.checker.expiries_in_a_row;

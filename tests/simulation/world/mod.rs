@@ -10,6 +10,7 @@ mod lease;
 mod lockouts;
 mod maintenance;
 mod network;
+mod outages;
 mod register;
 mod replication;
 mod sentinels;

@@ -97,6 +97,7 @@ impl<C: Chance> World<'_, C> {
             alive_at: it.work.and_then(|work| work.hung_since()).unwrap_or(moment.at),
             hold,
             starting_until: it.work.and_then(|work| work.starting_until),
+            knows_progress: it.checkpoint.exists(),
         };
         match self.plan.bug {
             Some(bug) => bug.handle(it, moment, job, input, &mut out),
@@ -292,6 +293,8 @@ impl<C: Chance> World<'_, C> {
         self.check_may_contend(who);
         self.checker.promoted(now, token);
         self.register.term_changed_at = now;
+        self.check_no_second_run();
+        self.check_time_without_job(who);
         for other in (0..self.instances.len()).filter(|other| *other != who) {
             if self.instances[other].is_leader(now) {
                 self.checker.both(now, || format!("{who} is promoted while {other} leads"));
@@ -359,6 +362,7 @@ impl<C: Chance> World<'_, C> {
         let now = self.now;
         self.end_proof(who);
         self.register.term_changed_at = now;
+        self.check_term_outlasts_outage(who, reason);
         if reason == Reason::Resigned {
             self.check_resignation(who, token);
         }
@@ -396,6 +400,9 @@ impl<C: Chance> World<'_, C> {
         let it = &mut self.instances[who];
         it.last_event = LastEvent::Stopped;
         it.machine = None;
+        if it.work.is_some() {
+            it.free_at = self.now;
+        }
         if self.plan.conditions == Conditions::Calm && !it.leaves_lease {
             // It has released its lease, or reported that it could not.
             let asks = it.request.is_some_and(|request| request.action != Action::Look);

@@ -4,6 +4,9 @@
 //! A follower may not contend if it is not a candidate, or during a *pause* or a *cooldown*: the waits after its own term
 //! that give the other instances a chance. See [`Candidacy`](super::Candidacy).
 //!
+//! A former leader's requests *offer* its job's progress, until another term begins. They come often enough to be ahead of
+//! any win after a loss of data, since that parks the lease.
+//!
 //! A *shard* is one of several leases that a *balancer* spreads over the instances. Each has its own election, and the
 //! balancer decides when this instance is a candidate in it.
 
@@ -35,6 +38,9 @@ pub(super) struct Following {
     ask_at: Instant,
     /// An attempt was not answered, and may have won the lease.
     pub(super) may_have_won: bool,
+    /// The token of a lease that has expired in an outage. Its release replaces the next look, since the standbys would
+    /// otherwise wait for a job that has ended.
+    unreleased: Option<u64>,
     meanwhile: Meanwhile,
 }
 
@@ -51,7 +57,7 @@ struct Meanwhile {
 /// Acquiring the lease.
 impl Following {
     pub(super) fn new(ask_at: Instant) -> Self {
-        Self { ask_at, may_have_won: false, meanwhile: Meanwhile::default() }
+        Self { ask_at, may_have_won: false, unreleased: None, meanwhile: Meanwhile::default() }
     }
 
     /// When the next request is due. Never while one is in flight.
@@ -111,7 +117,10 @@ impl Following {
     ) -> Phase {
         let sent_at = request.sent_at;
         let meanwhile = mem::take(&mut self.meanwhile);
-        if request.action == Action::Look {
+        if !result.as_ref().is_err_and(CallError::found_no_server) {
+            self.unreleased = None;
+        }
+        if !matches!(request.action, Action::Acquire { .. }) {
             self.look_answered(sent_at, result, meanwhile, step);
             return Phase::Following(self);
         }
@@ -192,9 +201,9 @@ impl Following {
         self.plan_request(step.now + delay, step);
     }
 
-    /// Plans the next request for `at`, or for the end of a pause or cooldown if that comes first.
+    /// Plans the next request for `at`, unless it is needed sooner.
     fn plan_request(&mut self, at: Instant, step: &Step<'_>) {
-        self.ask_at = cap_at_end_of_pause(at, step);
+        self.ask_at = cap_request_time(at, step);
     }
 }
 
@@ -204,7 +213,7 @@ impl Following {
     ///
     /// A `retry_at` in the future means that another instance holds the lease, and says when to ask again. Any other
     /// `retry_at` means that the lease is presumably free.
-    pub(super) fn after_release(retry_at: Instant, step: &Step<'_>) -> Self {
+    pub(super) fn after_release(retry_at: Instant, unreleased: Option<u64>, step: &Step<'_>) -> Self {
         let is_held_by_another = retry_at > step.now;
         let ask_at = if is_held_by_another {
             retry_at + step.jitter()
@@ -214,7 +223,7 @@ impl Following {
         } else {
             earliest_request(step) + step.short_jitter()
         };
-        Self::new(cap_at_end_of_pause(ask_at, step))
+        Self { unreleased, ..Self::new(cap_request_time(ask_at, step)) }
     }
 
     /// Brings the next request forward, because the lease was released or this instance may contend again.
@@ -249,16 +258,14 @@ impl Following {
     /// of no use, only sets the time of the next tick.
     fn look_or_wait(&mut self, step: &mut Step<'_>) {
         let contends_from = step.candidacy.contends_from();
-        if step.is_shard {
-            // A shard never looks, but needs a tick to tell the balancer that its pause is over. Unlike
-            // `contends_from`, `resumes_at` gives that time for a non-candidate too. Then it waits for `ask_again`.
-            let resumes_at = step.candidacy.resumes_at();
-            self.ask_at = if step.now < resumes_at { resumes_at } else { Instant::NEVER };
+        if step.is_shard && !step.has_offer() && self.unreleased.is_none() {
+            self.ask_at = end_of_shards_pause(step);
         } else if step.now + TIME_TO_WIN >= contends_from {
             // This instance may contend within moments, and the answer to that attempt will say who leads.
             self.ask_at = contends_from;
         } else {
-            step.send(Action::Look, step.now + step.timing.look_limit());
+            let action = self.unreleased.map_or(Action::Look, |token| Action::Release { token });
+            step.send(action, step.now + step.timing.look_limit());
         }
     }
 
@@ -271,6 +278,14 @@ impl Following {
         meanwhile: Meanwhile,
         step: &mut Step<'_>,
     ) {
+        // A shard looks only for the sake of its offer or its release. Its holder is the balancer's business.
+        if step.is_shard {
+            let is_due = meanwhile.outdates_answer(step) || step.now >= step.candidacy.contends_from();
+            let next_look = step.now + step.timing.renewal_interval();
+            self.ask_at = if is_due { step.now } else { next_look.min(end_of_shards_pause(step)) };
+            return;
+        }
+
         let answer = match result {
             Ok(answer) => answer,
             // Expired credentials are being replaced, which can outlast a look's timeout. That is not worth a report.
@@ -333,11 +348,20 @@ pub(super) fn retry_time(lease: &HeldLease, sent_at: Instant, step: &Step<'_>) -
     retry_at.max(step.now)
 }
 
-/// Returns `ask_at`, or the end of a running pause or cooldown if that is earlier, so that an instance contends as soon
-/// as it may.
-fn cap_at_end_of_pause(ask_at: Instant, step: &Step<'_>) -> Instant {
+/// Returns `ask_at`, or an earlier time if an offer is due, or a pause or cooldown ends so that this instance may contend.
+fn cap_request_time(mut ask_at: Instant, step: &Step<'_>) -> Instant {
+    if step.has_offer() && !step.requests.needs_intervention() {
+        ask_at = ask_at.min(step.now + step.timing.renewal_interval());
+    }
     let contends_from = step.candidacy.contends_from();
     if step.now < contends_from { ask_at.min(contends_from + step.jitter()) } else { ask_at }
+}
+
+/// When a shard needs a tick, to tell the balancer that its pause is over. That holds for a non-candidate too, which then
+/// waits for `ask_again`.
+fn end_of_shards_pause(step: &Step<'_>) -> Instant {
+    let resumes_at = step.candidacy.resumes_at();
+    if step.now < resumes_at { resumes_at } else { Instant::NEVER }
 }
 
 /// When to ask about a free lease: now if this instance may contend, and otherwise once another has had time to win.

@@ -36,7 +36,7 @@ impl Step<'_> {
             self.emit(Effect::LeaseWithoutExpiry { operation, holder: lease.holder.clone() });
         }
         if let Some(remaining) = lease.remaining.filter(|_| is_parked && !was_parked) {
-            self.emit(Effect::LeaseParked { remaining });
+            self.emit(Effect::LeaseParked { remaining, has_seen_term: self.requests.highest_token > 0 });
         }
         // Nobody leads under these two kinds of lease:
         // - A parked lease is withheld after a possible loss, or reserved for a standby.

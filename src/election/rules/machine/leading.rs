@@ -1,4 +1,6 @@
 //! A leader **renews** its [`OwnLease`]. Each renewal moves the deadline, and the term ends if that passes.
+//!
+//! A renewal that finds no server is repeated for one call limit, which outlasts a reconnect or a quick restart.
 
 use std::time::Duration;
 
@@ -7,7 +9,7 @@ use super::releasing::{Releasing, TermSummary};
 use super::requests::RequestInFlight;
 use super::{Effect, Input, Phase, Requests, Step};
 use crate::base::Instant;
-use crate::election::model::{Action, Answer, Leader, Operation, Reason, RenewErrorPolicy, Timing};
+use crate::election::model::{Answer, Leader, Operation, Reason, RenewErrorPolicy, Timing};
 use crate::redis::CallError;
 
 /// A term in which this instance leads.
@@ -15,8 +17,10 @@ use crate::redis::CallError;
 pub(super) struct Leading {
     /// The term ends at its deadline. `SharedState` has the same one, and the last word: see [`Input::RenewedTooLate`].
     pub(super) lease: OwnLease,
-    /// Why renewals fail under [`RenewErrorPolicy::Retry`]. It is reported only if the term expires because of it.
+    /// Why renewals fail. It is reported only if the term ends because of it.
     error: Option<CallError>,
+    /// When the first of them was sent.
+    failing_since: Option<Instant>,
     /// When the job counts as hanging, unless it gives a sign of life first. Never without a heartbeat.
     silent_at: Instant,
 }
@@ -28,7 +32,7 @@ impl Leading {
         let token = lease.token;
         step.emit(Effect::Promoted { token, sent_at: lease.renewed_at, deadline: lease.deadline() });
         step.set_leader(Some(Leader::new(step.id, Some(token))));
-        Self { lease, error: None, silent_at: heartbeat_deadline(step.now, step.timing) }
+        Self { lease, error: None, failing_since: None, silent_at: heartbeat_deadline(step.now, step.timing) }
     }
 
     /// When the next renewal is due, or the term's deadline or the job's heartbeat must be checked.
@@ -41,7 +45,9 @@ impl Leading {
         // Each sign of life from the job moves its heartbeat deadline.
         self.silent_at = heartbeat_deadline(step.job.alive_at, step.timing);
         if step.now >= self.lease.deadline() {
-            self.end(Reason::Expired, step)
+            // With a short ttl, the deadline comes before the call limit.
+            let has_failed = self.error.is_some() && step.timing.renew_error == RenewErrorPolicy::Demote;
+            self.end(if has_failed { Reason::RenewError } else { Reason::Expired }, step)
         } else if step.now >= self.silent_at {
             self.end(Reason::Silent, step)
         } else {
@@ -84,6 +90,7 @@ impl Leading {
                     step.emit(Effect::LeaseRestored);
                 }
                 self.error = None;
+                self.failing_since = None;
                 step.emit(Effect::Renewed { sent_at, deadline: self.lease.deadline(), left });
                 if resign { self.end(Reason::Resigned, step) } else { Phase::Leading(self) }
             }
@@ -94,42 +101,38 @@ impl Leading {
                 releasing.lease_was_lost(sent_at, answer, step);
                 Phase::Releasing(releasing)
             }
-            // Go instances do not wait for a lost lease.
-            Renewal::Failed(error) if matches!(request.action, Action::Restore { .. }) => {
-                let phase = self.end(Reason::Lost, step);
-                step.report(Operation::Renew, error);
-                phase
-            }
             Renewal::Failed(error) => self.renewal_failed(sent_at, error, step),
         }
     }
 
-    /// Ends the term or plans a retry, as the user's policy says. An early renewal is only an extra check, so it is
-    /// always retried.
+    /// Plans a retry, or ends the term. An early renewal is only an extra check, so it is always retried.
     fn renewal_failed(mut self, sent_at: Instant, error: CallError, step: &mut Step<'_>) -> Phase {
-        let was_early = sent_at < self.lease.renew_at;
-        if was_early {
+        let is_restore = self.lease.must_restore();
+        if sent_at < self.lease.renew_at && !is_restore {
             self.lease.verify_after(sent_at, step.timing);
             return Phase::Leading(self);
         }
 
-        match step.timing.renew_error {
-            RenewErrorPolicy::Demote => {
-                let phase = self.end(Reason::RenewError, step);
+        // Go instances do not wait for a lost lease, so no policy lets a restore take until the deadline.
+        let mut retry_at = step.now + step.timing.retry_pause();
+        if is_restore || step.timing.renew_error == RenewErrorPolicy::Demote {
+            let give_up_at = *self.failing_since.get_or_insert(sent_at) + step.timing.call_limit;
+            retry_at = retry_at.min(give_up_at);
+            if !error.found_no_server() || step.now >= give_up_at || retry_at >= self.lease.deadline() {
+                self.error = None;
+                let phase = self.end(if is_restore { Reason::Lost } else { Reason::RenewError }, step);
                 step.report(Operation::Renew, error);
-                phase
-            }
-            RenewErrorPolicy::Retry => {
-                self.lease.renew_at = step.now + step.timing.retry_pause();
-                // Keep the error to report if the term expires. Shortly before the deadline, a renewal may fail only for
-                // lack of time, and then an earlier error says more.
-                let had_enough_time = sent_at + step.timing.retry_limit() <= self.lease.deadline();
-                if had_enough_time || self.error.is_none() {
-                    self.error = Some(error);
-                }
-                Phase::Leading(self)
+                return phase;
             }
         }
+
+        self.lease.renew_at = retry_at;
+        // Shortly before the deadline, a renewal may fail only for lack of time, and then an earlier error says more.
+        let had_enough_time = sent_at + step.timing.retry_limit() <= self.lease.deadline();
+        if had_enough_time || self.error.is_none() {
+            self.error = Some(error);
+        }
+        Phase::Leading(self)
     }
 }
 
@@ -148,9 +151,10 @@ impl Leading {
 
         // Tell the user why the term has expired. If no renewal has failed yet, the one in flight may still fail, and the
         // releasing phase reports that.
-        let has_expired = reason == Reason::Expired;
-        let is_unexplained = has_expired && self.error.is_none();
-        if has_expired && let Some(error) = self.error {
+        let is_unexplained = reason == Reason::Expired && self.error.is_none();
+        if matches!(reason, Reason::Expired | Reason::RenewError)
+            && let Some(error) = self.error
+        {
             step.report(Operation::Renew, error);
         }
 

@@ -21,6 +21,8 @@ pub(crate) enum Input {
     NotificationsLost,
     /// Release notifications arrive from now on. Earlier ones were missed.
     NotificationsRestored,
+    /// Another connection of this instance has just come out of an outage. A shard sends nothing by which it could tell.
+    OutageEnded,
     /// The lease seems to be gone, and an early renewal should find out.
     RenewNow,
     /// The job of this term has failed. It may still have to clean up.
@@ -64,8 +66,9 @@ pub(crate) enum Effect {
     Failed { operation: Operation, error: CallError },
     /// The store had lost the lease, and this leader has put it back.
     LeaseRestored,
-    /// The store may have lost a lease that is still valid, so nobody can win for this long.
-    LeaseParked { remaining: Duration },
+    /// The store may have lost a lease that is still valid, so nobody can win for this long. Unless this instance
+    /// `has_seen_term`, the group may just be new.
+    LeaseParked { remaining: Duration, has_seen_term: bool },
     /// The lease has no expiry, so it never ends. No instance of ours writes such a lease.
     LeaseWithoutExpiry { operation: Operation, holder: InstanceId },
     /// The leader's strict settings are not safe beside this instance's.
@@ -101,6 +104,8 @@ pub(crate) struct UserCodeState {
     pub(crate) hold: Option<Hold>,
     /// Set while a service is starting. That postpones the grace period of a step-down, at most until this time.
     pub(crate) starting_until: Option<Instant>,
+    /// Whether the job has left a checkpoint or a completed period, which the store could lose.
+    pub(crate) knows_progress: bool,
 }
 
 /// How an instance takes part in an election.

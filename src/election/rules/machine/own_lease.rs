@@ -2,6 +2,9 @@
 //!
 //! It is **renewed** every half ttl. If the store may have lost it, an early renewal *verifies* it. If a renewal finds it
 //! gone, it is *restored*. The store lets nobody else win it meanwhile.
+//!
+//! While its deadline has never *lapsed*, no other lease can be valid, so it also ends the parking that follows a loss. After
+//! a lapse, it is only *taken back* for a job that still runs.
 
 use std::mem;
 use std::time::Duration;
@@ -33,6 +36,10 @@ pub(super) struct OwnLease {
     pub(super) verified_at: Option<Instant>,
     /// A renewal has found that the store lacks the lease or its record.
     must_restore: bool,
+    /// The parking that the last answer has named.
+    parked_at: Option<u64>,
+    /// Whether a deadline has passed before it was moved.
+    has_lapsed: bool,
 }
 
 /// What has come of a renewal or a restore.
@@ -62,6 +69,8 @@ impl OwnLease {
             verify_at: Instant::NEVER,
             verified_at: None,
             must_restore: false,
+            parked_at: None,
+            has_lapsed: false,
         }
     }
 
@@ -76,6 +85,11 @@ impl OwnLease {
 
     pub(super) fn must_restore(&self) -> bool {
         self.must_restore
+    }
+
+    /// Whether the next request would end a parking, which otherwise delays the next term.
+    pub(super) fn can_end_parking(&self, now: Instant) -> bool {
+        self.parked_at.is_some() && !self.has_lapsed && now < self.deadline
     }
 
     pub(super) fn is_in_doubt(&self) -> bool {
@@ -105,22 +119,23 @@ impl OwnLease {
         self.expires_at = step.now + step.timing.ttl;
         // Any renewal verifies the lease, so no early one is needed after it.
         self.verify_at = Instant::NEVER;
-        if step.now < self.renew_at && !self.must_restore {
+        let ends_parking = self.parked_at.filter(|_| self.can_end_parking(step.now));
+        self.parked_at = None;
+        let is_late = step.now >= self.deadline;
+        self.has_lapsed |= is_late;
+
+        // After an outage, a standby may be on its way. So one call must do, whatever the store has lost.
+        let token = self.token;
+        if self.must_restore || is_late || ends_parking.is_some() {
+            let attempt = step.requests.next_attempt();
+            let rank = step.ranking.rank(step.now);
+            let has_lapsed = self.has_lapsed;
+            return step.send(Action::Restore { token, attempt, rank, has_lapsed, ends_parking }, until);
+        }
+        if step.now < self.renew_at {
             self.verified_at = Some(step.now);
         }
-
-        let token = self.token;
-        let action = if mem::take(&mut self.must_restore) {
-            Action::Restore {
-                token,
-                attempt: step.requests.next_attempt(),
-                rank: step.ranking.rank(step.now),
-                has_expired: step.now >= self.deadline,
-            }
-        } else {
-            Action::Renew { token }
-        };
-        step.send(action, until);
+        step.send(Action::Renew { token }, until);
     }
 
     /// Takes the result of [`renew`](Self::renew). After a failure, the caller plans the next request.
@@ -131,16 +146,29 @@ impl OwnLease {
         step: &Step<'_>,
     ) -> Renewal {
         let sent_at = request.sent_at;
-        let was_restored = matches!(request.action, Action::Restore { .. });
+        self.has_lapsed |= step.now >= self.deadline;
+        let (can_restore, has_ended_parking) = match request.action {
+            // The deadline may have lapsed on the way.
+            Action::Restore { has_lapsed, ends_parking, .. } => {
+                (has_lapsed != self.has_lapsed, ends_parking.is_some())
+            }
+            _ => (true, false),
+        };
         match result {
-            Ok(Answer::Renewed { left, resign, proved_at }) => {
+            Ok(Answer::Renewed { left, resign, proved_at, parked_at }) => {
                 let counts_from = proved_at.map_or(sent_at, |proved_at| proved_at.min(sent_at));
                 self.deadline = self.deadline.max(step.timing.deadline(counts_from));
                 self.renewed_at = sent_at;
                 self.renew_at = next_renewal(sent_at, step);
-                Renewal::Extended { left, resign, was_restored }
+
+                // A parking that begins again and again waits for the next regular renewal.
+                self.parked_at = parked_at.filter(|_| !has_ended_parking);
+                if self.can_end_parking(step.now) {
+                    self.verify_by(step.now);
+                }
+                Renewal::Extended { left, resign, was_restored: mem::take(&mut self.must_restore) }
             }
-            Ok(answer) if !was_restored && answer.lacks_term_of(step.id) => {
+            Ok(answer) if can_restore && answer.lacks_term_of(step.id, self.token) => {
                 self.must_restore = true;
                 self.verify_by(step.now);
                 Renewal::Missing

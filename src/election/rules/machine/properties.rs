@@ -107,7 +107,7 @@ fn answer() -> impl Strategy<Value = Result<Answer, CallError>> {
     let remaining = proptest::option::of(duration());
     prop_oneof![
         3 => (token(), duration()).prop_map(|(token, ahead)| Ok(Answer::Won { token, ahead })),
-        3 => (duration(), prop::bool::weighted(0.1)).prop_map(|(left, resign)| Ok(Answer::Renewed { left, resign, proved_at: None })),
+        3 => (duration(), prop::bool::weighted(0.1)).prop_map(|(left, resign)| Ok(Answer::Renewed { left, resign, proved_at: None, parked_at: None })),
         1 => Just(Ok(Answer::Released)),
         3 => (holder, proptest::option::of(token()), remaining).prop_map(|(holder, token, remaining)| {
             Ok(Answer::Held(HeldLease { holder: holder.into(), token, remaining, ttl: None, strict: None }))
@@ -189,7 +189,7 @@ proptest! {
     ) {
         let mut now = Moment { at: start, dice: 0.5 };
         let mut machine = Machine::new("me".into(), timing, CANDIDATE, now);
-        let mut job = UserCodeState { alive_at: start, hold: None, starting_until: None };
+        let mut job = UserCodeState { alive_at: start, hold: None, starting_until: None, knows_progress: false };
         let mut leads = None;
         for step in steps {
             now = Moment {

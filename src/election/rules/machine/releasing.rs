@@ -48,6 +48,8 @@ enum LeaseFate {
     /// It has vanished before its expiry. The other instances wait until it would have expired, unless a
     /// release tells them that nobody leads.
     Vanished,
+    /// Its time has passed without a release.
+    Expired,
     Gone,
 }
 
@@ -116,7 +118,7 @@ impl Releasing {
     fn note_expiry(&mut self, step: &Step<'_>) {
         let is_known_expired = step.requests.is_idle() && step.now >= self.lease.expires_at;
         if is_known_expired && self.fate == LeaseFate::MayBeHeld {
-            self.fate = LeaseFate::Gone;
+            self.fate = LeaseFate::Expired;
         }
     }
 
@@ -127,6 +129,8 @@ impl Releasing {
             LeaseFate::MayBeHeld if step.now >= self.send_at && step.floor.has_raise_failed() => {
                 step.raise_floor(step.timing.call_limit);
             }
+            // A release cannot end a parking, since it may be the repeat of one that has let another instance win.
+            LeaseFate::MayBeHeld if self.lease.can_end_parking(step.now) => self.renew(step),
             LeaseFate::MayBeHeld if step.now >= self.send_at => self.release(step),
             // A release has failed, and its retry is not due yet.
             LeaseFate::MayBeHeld => {}
@@ -137,7 +141,7 @@ impl Releasing {
                 self.fate = LeaseFate::Gone;
             }
             // The next attempt may be due at once.
-            LeaseFate::Gone => return self.finish(step).advance(step),
+            LeaseFate::Expired | LeaseFate::Gone => return self.finish(step).advance(step),
         }
         Phase::Releasing(self)
     }
@@ -159,6 +163,8 @@ impl Releasing {
             return self.renewal_answered(request, result, step);
         }
         match result {
+            // It has only carried an offer.
+            _ if request.action == Action::Look => Phase::Releasing(self),
             Ok(answer) => self.release_answered(answer, step),
             Err(error) => self.release_failed(error, step),
         }
@@ -200,7 +206,11 @@ impl Releasing {
         step.emit(Effect::ReleaseFinished { unreleased });
 
         self.give_others_a_head_start(step);
-        Phase::Following(Following::after_release(self.contend_at, step))
+        let has_expired_in_outage = self.fate == LeaseFate::Expired
+            && self.reason.is_some()
+            && step.ranking.last_outage.is_recent(step.now);
+        let unreleased = has_expired_in_outage.then_some(self.lease.token);
+        Phase::Following(Following::after_release(self.contend_at, unreleased, step))
     }
 
     /// Delays this instance's next attempt, if the way its term ended makes another leader preferable.

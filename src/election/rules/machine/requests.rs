@@ -21,6 +21,8 @@ pub(super) struct Requests {
     pub(super) seen_ttl: Duration,
     /// Tells which release notifications are outdated. 0 before the first win.
     pub(super) last_won_token: u64,
+    /// The token of the last win, until the store has had an offer and has shown another term.
+    pub(super) latest_term: Option<u64>,
     needs_intervention: bool,
 }
 
@@ -56,6 +58,11 @@ impl Requests {
         if let Ok(Answer::Held(lease)) = result {
             self.highest_token = self.highest_token.max(lease.token.unwrap_or(0));
             self.seen_ttl = lease.ttl.unwrap_or(self.seen_ttl);
+            let has_offered =
+                matches!(request.action, Action::Acquire { .. } | Action::Look | Action::Release { .. });
+            if has_offered && lease.token.is_some() && lease.token != self.latest_term {
+                self.latest_term = None;
+            }
         }
         self.needs_intervention = match result {
             // A lease without an expiry stays until somebody deletes it.
@@ -81,6 +88,7 @@ impl Requests {
     pub(super) fn note_win(&mut self, token: u64) {
         self.highest_token = self.highest_token.max(token);
         self.last_won_token = token;
+        self.latest_term = Some(token);
     }
 
     /// Keeps the release of the present leader from looking outdated, although this instance has won a larger token.

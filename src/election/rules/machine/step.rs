@@ -61,6 +61,11 @@ impl<'a> Step<'a> {
         self.emit(Effect::Send { op, action, until });
     }
 
+    /// Whether a request would offer the job's progress, which the store may have lost.
+    pub(super) fn has_offer(&self) -> bool {
+        self.job.knows_progress && self.requests.latest_term.is_some()
+    }
+
     /// Reports a failed request. One that was never sent counts as a failure to connect.
     pub(super) fn report(&mut self, operation: Operation, error: CallError) {
         let operation = if error.outcome() == Outcome::NotSent { Operation::Connect } else { operation };

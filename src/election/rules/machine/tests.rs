@@ -10,7 +10,8 @@ use crate::redis::{ErrorClass, Outcome};
 
 const MS: Duration = Duration::from_millis(1);
 pub(super) const CANDIDATE: Participant = Participant::Elector { is_candidate: true, priority: 0 };
-const NO_JOB: UserCodeState = UserCodeState { alive_at: Instant::NEVER, hold: None, starting_until: None };
+const NO_JOB: UserCodeState =
+    UserCodeState { alive_at: Instant::NEVER, hold: None, starting_until: None, knows_progress: false };
 
 /// ttl 1000, wait 1200, no jitter, safety margin 50, call limit 500, lead grace 300 ms.
 ///
@@ -142,7 +143,10 @@ fn shown(output: &Effect) -> String {
                 format!("acquire attempt {attempt} floor {floor} by {}", until(by))
             }
             Action::Renew { token } => format!("renew {token} by {}", until(by)),
-            Action::Restore { token, has_expired: false, .. } => format!("restore {token} by {}", until(by)),
+            Action::Restore { token, ends_parking: Some(at), .. } => {
+                format!("end parking {at} for {token} by {}", until(by))
+            }
+            Action::Restore { token, has_lapsed: false, .. } => format!("restore {token} by {}", until(by)),
             Action::Restore { token, .. } => format!("take {token} back by {}", until(by)),
             Action::Release { token } => format!("release {token} by {}", until(by)),
             Action::RaiseFloor { floor } => format!("raise to {floor} by {}", until(by)),
@@ -169,7 +173,7 @@ fn shown(output: &Effect) -> String {
         Effect::TokenFarAhead { token, by } => format!("token {token} ahead by {by:?}"),
         Effect::LeaderBelowFloor { token, floor } => format!("{token} is below {floor}"),
         Effect::LeaseRestored => "restored".into(),
-        Effect::LeaseParked { remaining } => format!("parked for {remaining:?}"),
+        Effect::LeaseParked { remaining, .. } => format!("parked for {remaining:?}"),
         Effect::Resubscribe => "resubscribe".into(),
         Effect::WorkOverran { token, ended_at } => format!("overrun {token} since {}", until(ended_at)),
         Effect::ReleaseFinished { unreleased: None } => "done".into(),
@@ -191,7 +195,7 @@ fn won(token: u64) -> Result<Answer, CallError> {
 }
 
 fn renewed() -> Result<Answer, CallError> {
-    Ok(Answer::Renewed { left: 500 * MS, resign: false, proved_at: None })
+    Ok(Answer::Renewed { left: 500 * MS, resign: false, proved_at: None, parked_at: None })
 }
 
 fn held(holder: &str, token: u64, remaining: u64) -> Result<Answer, CallError> {
@@ -268,6 +272,7 @@ mod candidacy;
 mod crowd;
 mod floor;
 mod guards;
+mod outages;
 mod running_jobs;
 mod shard;
 
@@ -277,7 +282,7 @@ mod resigning {
     #[test]
     fn a_leader_that_is_asked_to_resign_steps_down_and_pauses_for_one_wait() {
         let mut scene = leading(TIMING);
-        let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true, proved_at: None });
+        let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true, proved_at: None, parked_at: None });
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
@@ -291,7 +296,7 @@ mod resigning {
     #[test]
     fn the_pause_begins_when_the_lease_is_free_however_long_the_work_took_to_end() {
         let mut scene = leading_with_work(Timing { wait: 100 * MS, ..TIMING });
-        let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true, proved_at: None });
+        let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true, proved_at: None, parked_at: None });
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
@@ -553,9 +558,11 @@ mod contending {
 
     #[test]
     fn an_answer_that_does_not_fit_is_no_win() {
-        for answer in
-            [Answer::Vacant, Answer::Released, Answer::Renewed { left: MS, resign: false, proved_at: None }]
-        {
+        for answer in [
+            Answer::Vacant,
+            Answer::Released,
+            Answer::Renewed { left: MS, resign: false, proved_at: None, parked_at: None },
+        ] {
             let mut scene = Scene::with(TIMING, 0.5);
             scene.wakes(0, &["acquire attempt 1 floor 0 by 500"]);
             scene.answer(10, Ok(answer), &["failed acquire: the store's answer does not fit an acquire"]);
@@ -769,14 +776,13 @@ mod leading_a_term {
     }
 
     #[test]
-    fn a_restore_that_fails_ends_the_term_and_is_released() {
-        let mut scene = leading(TIMING);
-        scene.wakes(500, &["renew 7 by 950"]).answer(510, Ok(Answer::Vacant), &["restore 7 by 950"]);
-        scene.answer(
-            520,
-            unknown(),
-            &["demoted 7 lost", "failed renew: oh", "leader none", "release 7 by 1020"],
-        );
+    fn a_restore_that_is_refused_or_finds_no_server_in_time_ends_the_term_and_is_released() {
+        for (at, result) in [(520, refused()), (940, unknown())] {
+            let mut scene = leading(TIMING);
+            scene.wakes(500, &["renew 7 by 950"]).answer(510, Ok(Answer::Vacant), &["restore 7 by 950"]);
+            let release = format!("release 7 by {}", at + 500);
+            scene.answer(at, result, &["demoted 7 lost", "failed renew: oh", "leader none", &release]);
+        }
     }
 
     #[test]
@@ -860,8 +866,8 @@ mod leading_a_term {
         scene.answer(440, not_sent(), &[]).wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
-            not_sent(),
-            &["demoted 7 renew_error", "failed connect: oh", "leader none", "release 7 by 1010"],
+            refused(),
+            &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
         );
     }
 
@@ -901,7 +907,7 @@ mod leading_a_term {
     fn a_renewal_counts_from_the_proof_that_its_server_was_the_primary() {
         for (proved_at, expected) in [(400, "renewed until 1350"), (505, "renewed until 1450")] {
             let proved_at = Some(Instant::from_millis(proved_at));
-            let renewed = Ok(Answer::Renewed { left: MS, resign: false, proved_at });
+            let renewed = Ok(Answer::Renewed { left: MS, resign: false, proved_at, parked_at: None });
             leading(TIMING).wakes(500, &["renew 7 by 950"]).answer(510, renewed, &[expected]);
         }
     }
@@ -980,13 +986,12 @@ mod renewal_errors {
     use super::*;
 
     #[test]
-    fn demote_steps_down_at_once_and_releases_the_lease() {
+    fn demote_steps_down_at_once_after_a_refusal_and_releases_the_lease() {
         for (result, line) in [
-            (unknown(), "failed renew: oh"),
             (refused(), "failed renew: oh"),
-            (not_sent(), "failed connect: oh"),
             (wrong_node(), "failed renew: oh"),
             (misconfigured(), "failed renew: oh"),
+            (error(Outcome::NotSent, ErrorClass::Permanent), "failed connect: oh"),
         ] {
             let mut scene = leading(TIMING);
             scene.wakes(500, &["renew 7 by 950"]);
@@ -1013,7 +1018,8 @@ mod renewal_errors {
         }
         // The renewal that failed was sent at 500: what it may have set ends at 1500.
         scene.answer(at, not_sent(), &[]).wakes(1500, &["done"]);
-        scene.looks(1525).wakes(1710, &["acquire attempt 2 floor 7 by 2210"]);
+        scene.wakes(1525, &["release 7 by 1691"]).answer(1525, Ok(Answer::Released), &[]);
+        scene.wakes(1710, &["acquire attempt 2 floor 7 by 2210"]);
     }
 
     #[test]
@@ -1026,7 +1032,8 @@ mod renewal_errors {
             &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1440"],
         );
         scene.answer(1430, unknown(), &[]).wakes(1455, &["release 7 by 1955"]).never_wakes();
-        scene.answer(1800, unknown(), &["done"]).looks(1825);
+        scene.answer(1800, unknown(), &["done"]);
+        scene.wakes(1825, &["release 7 by 1991"]).answer(1825, Ok(Answer::Released), &[]);
         scene.wakes(940 + 1200, &["acquire attempt 2 floor 7 by 2640"]);
     }
 
@@ -1037,7 +1044,7 @@ mod renewal_errors {
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
-            unknown(),
+            refused(),
             &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
         );
         scene.answer(900, Ok(Answer::Released), &["done", "acquire attempt 2 floor 7 by 1400"]);
@@ -1049,7 +1056,7 @@ mod renewal_errors {
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
-            unknown(),
+            refused(),
             &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
         );
         scene.answer(520, Ok(Answer::Released), &["done"]);
@@ -1067,7 +1074,7 @@ mod renewal_errors {
         scene.wakes(610, &["renew 8 by 1060"]);
         scene.answer(
             620,
-            unknown(),
+            refused(),
             &["demoted 8 renew_error", "failed renew: oh", "leader none", "release 8 by 1120"],
         );
         scene.answer(630, Ok(Answer::Released), &["done"]).looks(655);
@@ -1083,7 +1090,7 @@ mod renewal_errors {
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
-            unknown(),
+            refused(),
             &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
         );
         scene.at(515, Input::ReleaseNotified { token: 8 }, &[]);
@@ -1096,7 +1103,7 @@ mod renewal_errors {
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
-            unknown(),
+            refused(),
             &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
         );
         scene.answer(520, held("other", 9, 100), &["leader other 9", "done"]).wakes(545, &["look"]);
@@ -1111,7 +1118,7 @@ mod renewal_errors {
         scene.wakes(500, &["renew 7 by 950"]);
         scene.answer(
             510,
-            unknown(),
+            refused(),
             &["demoted 7 renew_error", "failed renew: oh", "leader none", "release 7 by 1010"],
         );
         scene.answer(520, misconfigured(), &["unreleased 7 until 1500: oh"]).wakes(545, &["look"]);
@@ -1270,7 +1277,7 @@ mod lead_work {
         scene.wakes(600, &["renew 7 by 1140"]);
         scene.answer(
             610,
-            unknown(),
+            refused(),
             &["demoted 7 renew_error", "failed renew: oh", "leader none", "renew 7 by 810"],
         );
         scene.answer(620, unknown(), &[]).wakes(670, &["renew 7 by 870"]);

@@ -208,13 +208,19 @@ impl Election {
         let alive_at = self.check_heartbeat(now.at);
         self.begin_grace_period_if_started();
         let was_in_use = self.machine.is_in_use();
+        let knows_progress = self.shared.knows_progress();
 
         // The machine must never release a lease that a guard relies on. So it runs under the lock that a new guard needs.
         let mut effects = Vec::new();
         let is_unread = self.events.has_unread_demotion();
         let refine = |hold: Hold| if hold == Hold::Reader && is_unread { Hold::UnreadDemotion } else { hold };
         let hold = self.shared.decide(|hold| {
-            let job = UserCodeState { alive_at, hold: hold.map(refine), starting_until: self.starting_until };
+            let job = UserCodeState {
+                alive_at,
+                hold: hold.map(refine),
+                starting_until: self.starting_until,
+                knows_progress,
+            };
             self.machine.handle(now, job, input, &mut effects);
             match (self.machine.is_leading(), self.machine.relies_on_lease()) {
                 (true, _) => LeaseState::Leading,

@@ -48,7 +48,7 @@ impl CleanUp {
 
     /// Judges a clean-up that has just finished. Returns a warning with the remedy if it is late.
     pub(crate) fn warning_if_late(&self, shared: &SharedState) -> Option<String> {
-        let took = self.began_at.elapsed();
+        let took = self.began_at.elapsed().saturating_sub(shared.time_in_calls_after_term());
         // Every clean-up is allowed the safety margin. If the lease was gone sooner, the user's code is not at fault.
         let is_slow = took > self.timing.slow_after();
         let is_parked = self.parked_until.get().is_some_and(|until| Instant::now() < *until);

@@ -29,6 +29,7 @@ fn unstarted(store: impl IntoLeaseStore, ttl: Duration) -> (Coordinator, Stopper
         reports: unbounded(),
         draining: Vec::new(),
         waiting: Vec::new(),
+        recovered_at: None,
         stop_began_at: Instant::NEVER,
         stop_by: Instant::NEVER,
     };

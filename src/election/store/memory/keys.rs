@@ -16,6 +16,7 @@ mod loss;
 use std::sync::Arc;
 use std::time::Duration;
 
+use self::loss::Restore;
 use super::standbys::{StoredStandby, StoredStandbys, WakeFunction};
 use crate::election::model::{
     Answer, Checkpoint, CountedReplicas, DataSetId, FollowUpScript, HeldLease, InstanceId, JobScript,
@@ -42,6 +43,12 @@ pub(crate) struct GroupKeys {
     pub(crate) server: Option<DataSetId>,
     /// The latest time at which the term key may have lost a term, one of its fields.
     pub(crate) lost_at: Option<Duration>,
+    /// The token of a term whose job has taken the lease back after its deadline, a field of the term key.
+    pub(crate) kept: Option<u64>,
+    /// The recorded expiry after which that job has had its time to do so, a field of the term key.
+    pub(crate) waited: Option<Duration>,
+    /// The field `run`, as far as a restore or an offer has written it.
+    pub(crate) period: Option<u64>,
     /// The fields `checkpoint` and `saved` of the term key.
     pub(crate) checkpoint: Option<Arc<Checkpoint>>,
     pub(crate) standbys: StoredStandbys,
@@ -105,6 +112,9 @@ struct AcquireRequest {
     /// The highest token that the caller has seen.
     floor: u64,
     after_outage: bool,
+    /// How long after a lease's expiry its attempt is due at the latest.
+    jitter: Duration,
+    wait: Duration,
 }
 
 /// What strict mode has found out about the server.
@@ -126,23 +136,36 @@ impl GroupKeys {
         operation: &LeaseOperation,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        let &LeaseOperation { ref id, ttl, strict, .. } = operation;
+        let &LeaseOperation { ref id, ttl, jitter, strict, .. } = operation;
         let known_ttl = operation.known_ttl();
+        if let Some(offer) = operation.offer() {
+            self.take_offer(offer, known_ttl, server);
+        }
         match operation.script {
             LeaseScript::Acquire { attempt, floor, wait, rank, after_outage, .. } => {
                 // A caller that finds the lease held becomes a standby. `record_standby` then sets the real lifetime.
                 let caller = StoredStandby { id: id.clone(), rank, seen: server.time(), lifetime: ttl };
-                let request = AcquireRequest { caller, ttl, known_ttl, strict, attempt, floor, after_outage };
+                let request = AcquireRequest {
+                    caller,
+                    ttl,
+                    known_ttl,
+                    strict,
+                    attempt,
+                    floor,
+                    after_outage,
+                    jitter,
+                    wait,
+                };
                 let reply = self.acquire(&request, server)?;
                 if let Answer::Held(lease) = &reply.answer
                     && server.has_standbys()
                 {
-                    self.record_standby(request, lease, wait);
+                    self.record_standby(request, lease);
                 }
                 Ok(reply)
             }
             LeaseScript::Renew { token } => self.renew(operation, token, server),
-            LeaseScript::Restore { token, attempt, rank, has_expired } => {
+            LeaseScript::Restore { token, attempt, rank, has_lapsed, ends_parking } => {
                 let caller = StoredStandby { id: id.clone(), rank, seen: server.time(), lifetime: ttl };
                 let request = AcquireRequest {
                     caller,
@@ -152,12 +175,14 @@ impl GroupKeys {
                     attempt,
                     floor: token,
                     after_outage: false,
+                    jitter,
+                    wait: Duration::ZERO,
                 };
-                let reply = self.restore(&request, has_expired, server)?;
-                if let (Answer::Renewed { .. }, Some(checkpoint)) = (&reply.answer, &operation.checkpoint) {
-                    self.write_checkpoint(checkpoint, token);
-                }
-                Ok(reply)
+                self.restore(
+                    &request,
+                    Restore { has_lapsed, ends_parking, progress: &operation.progress },
+                    server,
+                )
             }
             LeaseScript::Release { token, reason } => {
                 Ok(self.release(operation, token, reason, server).into())
@@ -179,7 +204,7 @@ impl GroupKeys {
         request: &AcquireRequest,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        self.note_loss(request, server);
+        self.note_loss(request.floor, request.known_ttl, server);
         self.cap_expiry(server.now);
         if self.is_held_by_another(request) {
             return Ok(self.look(server.now).into());
@@ -194,6 +219,7 @@ impl GroupKeys {
             .ok_or_else(|| no_token_left(last_term.token, floor))?;
 
         let replicas = self.check_replicas(request.strict, server)?;
+        self.wait_for_running_job(request, server);
         if let Some(parked_for) = self.wait_if_parked(request, replicas.is_new_data_set, server.now) {
             return Ok(replicas.reply(Answer::Held(HeldLease::lost(parked_for)), server));
         }
@@ -202,7 +228,7 @@ impl GroupKeys {
         }
 
         self.begin_term(request, token, server);
-        self.lost_at = None;
+        (self.lost_at, self.kept, self.waited) = (None, None, None);
         // The caller reports a token that is far ahead of the server's time, which shows that a clock was once wrong.
         let ahead = Duration::from_micros(token.saturating_sub(server.time_us));
         // A strict caller checks that the data set is still the same after it has waited for the replicas.
@@ -243,8 +269,8 @@ impl GroupKeys {
 
     /// Records a caller that has not won. Its next attempt is due when the lease ends or after `wait`, whichever is
     /// first. Its entry lasts one ttl longer, which covers its jitter and its call limit.
-    fn record_standby(&mut self, request: AcquireRequest, lease: &HeldLease, wait: Duration) {
-        let next_attempt_in = lease.remaining.unwrap_or(LONGEST_LEASE).min(wait);
+    fn record_standby(&mut self, request: AcquireRequest, lease: &HeldLease) {
+        let next_attempt_in = lease.remaining.unwrap_or(LONGEST_LEASE).min(request.wait);
         let standby = StoredStandby { lifetime: next_attempt_in + request.ttl, ..request.caller };
         self.standbys.register(standby, request.after_outage);
     }
@@ -262,7 +288,9 @@ impl GroupKeys {
         if !self.is_held(id, token) {
             return Ok(self.look(server.now).into());
         }
-        if operation.checkpoint.as_ref().is_some_and(|checkpoint| self.lacks_checkpoint(checkpoint, token)) {
+        if let Some(checkpoint) = &operation.progress.checkpoint
+            && self.lacks_checkpoint(checkpoint, token)
+        {
             return Ok(Answer::Vacant.into());
         }
         let replicas = self.check_replicas(strict, server)?;
@@ -274,7 +302,9 @@ impl GroupKeys {
         lease.expires = Some(server.now.saturating_add(ttl));
         term.until = lease.expires;
         self.note_new_server(server);
-        Ok(replicas.reply(Answer::Renewed { left, resign: is_asked_to_resign, proved_at: None }, server))
+        let parked_at = self.parked_at(strict).filter(|_| self.floor <= Some(token));
+        Ok(replicas
+            .reply(Answer::Renewed { left, resign: is_asked_to_resign, proved_at: None, parked_at }, server))
     }
 
     /// Deletes the lease if the caller holds it with this token, records the end of the term, and wakes the standby
@@ -294,17 +324,22 @@ impl GroupKeys {
         }
         let own_term = self.term_of(id, token);
         let is_latest_term = own_term.is_some();
+        let expiry = own_term.as_ref().and_then(|term| term.until).unwrap_or_default();
         if let Some(term) = own_term {
             // Other instances wait for the recorded expiry even if the lease is gone. Zero ends that wait.
             term.update_expiry(Duration::ZERO);
         }
-        if self.lease.is_none() {
-            return Answer::Vacant;
-        }
+        let expired_ago = match self.lease.take() {
+            Some(_) => Duration::ZERO,
+            None if expiry.is_zero() => return Answer::Vacant,
+            None => {
+                self.note_new_server(server);
+                server.now.saturating_sub(expiry)
+            }
+        };
 
-        self.lease = None;
         if is_latest_term {
-            self.standbys.terms.end(reason, Some(server.time()));
+            self.standbys.terms.end(reason, Some(server.time().saturating_sub(expired_ago)));
             // Leaders that keep stepping down may be unable to work, so a standby with a lower priority may go next.
             self.standbys.give_turn_if_due(token, server.time());
         }

@@ -13,7 +13,7 @@ use crate::base::log::{self, WarnOnce};
 use crate::base::millis;
 use crate::election::model::{
     Answer, Checkpoint, CountedReplicas, DataSetId, FollowUpScript, Group, HeldLease, InstanceId, JobAnswer,
-    JobScript, LeaseOperation, LeaseScript, ScriptReply, Strictness, holder_text, parse_token,
+    JobScript, LeaseOperation, LeaseScript, Progress, ScriptReply, Strictness, holder_text, parse_token,
 };
 use crate::election::store::evaluation::ReplicaWait;
 use crate::redis::{CallError, ErrorCode, Reply, shortened};
@@ -46,30 +46,29 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
         LeaseScript::Acquire { attempt, floor, wait, rank, after_outage, .. } => {
             // A `!` after the rank carries `after_outage`.
             let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
-            eval(acquire_script, group, caller(operation, floor, attempt, rank, wait))
+            eval_after_offer(acquire_script, operation, caller(operation, floor, attempt, rank, wait))
         }
-        LeaseScript::Restore { token, attempt, rank, has_expired } => {
+        LeaseScript::Restore { token, attempt, rank, has_lapsed, ends_parking } => {
             let caller = caller(operation, token, attempt, rank.to_string(), Duration::ZERO);
-            let checkpoint = operation.checkpoint.as_ref().map(|it| (it.summary(), &*it.value.0));
-            eval(
-                script!("restore.lua"),
-                group,
-                (u8::from(has_expired), checkpoint.unwrap_or_default(), caller),
-            )
+            let arguments =
+                (u8::from(has_lapsed), or_empty(ends_parking), progress(&operation.progress), caller);
+            eval(script!("restore.lua"), group, arguments)
         }
         LeaseScript::Renew { token } => {
             let strict_arguments = strict.map(|strict| (millis(strict.longest), strict.replicas));
-            let saved = operation.checkpoint.as_deref().map(Checkpoint::summary);
+            let saved = operation.progress.checkpoint.as_deref().map(Checkpoint::summary);
             let script = match saved {
                 Some(_) => concat!(script!("verify_checkpoint.lua"), "\n", script!("renew.lua")),
                 None => script!("renew.lua"),
             };
             eval(script, group, (id, token, ttl, strict_arguments, saved))
         }
-        LeaseScript::Release { token, reason } => {
-            eval(script!("release.lua"), group, (id, token, u8::from(operation.notifies()), reason))
-        }
-        LeaseScript::Look => eval(script!("look.lua"), group, None::<&str>),
+        LeaseScript::Release { token, reason } => eval_after_offer(
+            script!("release.lua"),
+            operation,
+            (id, token, u8::from(operation.notifies()), reason),
+        ),
+        LeaseScript::Look => eval_after_offer(script!("look.lua"), operation, None::<&str>),
         LeaseScript::RaiseFloor { floor } => eval(script!("raise_floor.lua"), group, floor),
         LeaseScript::Resign { ref successor, only_term } => {
             eval(script!("resign.lua"), group, (successor.as_ref().map_or("", InstanceId::as_str), only_term))
@@ -102,8 +101,25 @@ fn caller(
         group.name(),
         group.kind().as_str(),
         millis(operation.known_ttl()),
-        strict.unwrap_or_default(),
+        (strict.unwrap_or_default(), millis(operation.jitter)),
     )
+}
+
+/// The arguments that `progress.lua` describes.
+fn progress(progress: &Progress) -> impl ToRedisArgs {
+    let checkpoint = progress.checkpoint.as_ref().map(|it| (it.summary(), &*it.value.0));
+    (checkpoint.unwrap_or_default(), or_empty(progress.period))
+}
+
+fn or_empty(number: Option<u64>) -> String {
+    number.map(|number| number.to_string()).unwrap_or_default()
+}
+
+/// Like [`eval`], but `offer.lua` comes first if the operation has something to offer.
+fn eval_after_offer(script: &str, operation: &LeaseOperation, arguments: impl ToRedisArgs) -> Cmd {
+    let Some(offer) = operation.offer() else { return eval(script, &operation.group, arguments) };
+    let script = format!("{}\n{script}", script!("offer.lua"));
+    eval(&script, &operation.group, (offer.token, millis(operation.known_ttl()), progress(offer), arguments))
 }
 
 /// The `EVAL` of a script on the group's lease key and term key. Tuples and lists among the arguments are flattened, and
@@ -221,7 +237,11 @@ fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Op
             // "resign" is a renewal that also asks the leader to step down. `left` is the lease's time left before the
             // renewal. If somebody had removed the expiry, the full ttl stands in.
             let left = parse_remaining(left)?.unwrap_or(operation.ttl);
-            let renewed = Answer::Renewed { left, resign: word == "resign", proved_at: None };
+            let (parked_at, data_set) = match data_set {
+                [Value::Int(lost_at)] => (u64::try_from(*lost_at).ok(), &[][..]),
+                _ => (None, data_set),
+            };
+            let renewed = Answer::Renewed { left, resign: word == "resign", proved_at: None, parked_at };
             with_data_set_if_strict(operation, renewed, data_set)
         }
         LeaseScript::Release { .. } => match (word, rest) {

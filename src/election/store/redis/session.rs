@@ -141,6 +141,7 @@ impl RedisSession {
                 command(operation)
             };
             let notes_loss = is_acquire(operation)
+                || operation.offer().is_some()
                 || matches!(operation.script, LeaseScript::Restore { .. } | LeaseScript::RaiseFloor { .. });
             if notes_loss && self.connection.is_ephemeral() {
                 call.arg("ephemeral");

@@ -33,7 +33,8 @@ fn operation(script: impl Into<LeaseScript>) -> LeaseOperation {
         ttl,
         strict: None,
         script: script.into(),
-        checkpoint: None,
+        jitter: Duration::ZERO,
+        progress: Default::default(),
     }
 }
 

@@ -123,7 +123,10 @@ fn every_lease_has_an_expiry_of_at_most_its_ttl_even_after_somebody_removed_it()
     let token = a.win();
     for _ in 0..2 {
         assert_eq!(server.command(&["PERSIST", a.group.lease()]), Reply::Int(1));
-        expect_answer(a.renew(token), Answer::Renewed { left: TTL, resign: false, proved_at: None });
+        expect_answer(
+            a.renew(token),
+            Answer::Renewed { left: TTL, resign: false, proved_at: None, parked_at: None },
+        );
         assert!((1..=30_000).contains(&server.command(&["PTTL", a.group.lease()]).int()));
     }
     // An instance that wins its own lease again also sets the expiry.

@@ -248,7 +248,8 @@ fn a_strict_leader_puts_its_lease_back_only_with_a_quorum() {
     let (server, [replica]) = primary_with();
     let mut a = instance(&server.plain_url(), "a").strict(1);
     let token = a.win_at_once(&server);
-    let restore = Action::Restore { token, attempt: 9, rank: Rank::DEFAULT, has_expired: false };
+    let restore =
+        Action::Restore { token, attempt: 9, rank: Rank::DEFAULT, has_lapsed: false, ends_parking: None };
     server.command(&["FLUSHALL"]);
     assert!(matches!(a.act(restore), Ok(Answer::Renewed { .. })));
     assert_eq!(expect_held(a.look()).strict, a.strict);
@@ -293,7 +294,7 @@ pub(super) fn a_lease_that_vanished_is_parked_by_everyone_but_its_holder() {
     server.command(&["DEL", b.group.lease()]);
     expect_answer(b.renew(third), Answer::Vacant);
     assert_ne!(server.command(&["HGET", b.group.term(), "until"]).text(), "0", "a reply can be lost");
-    expect_answer(b.release(third), Answer::Vacant);
+    expect_answer(b.release(third), Answer::Released);
     assert!(a.win() > third);
 }
 

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use super::{LeaseFate, Releasing, TermSummary};
 use crate::base::Instant;
-use crate::election::model::{Answer, Hold, Operation, Reason};
+use crate::election::model::{Action, Answer, Hold, Operation, Reason};
 use crate::election::rules::machine::own_lease::{OwnLease, Renewal};
 use crate::election::rules::machine::requests::RequestInFlight;
 use crate::election::rules::machine::{Effect, Input, Phase, Requests, Step, leading};
@@ -38,6 +38,8 @@ pub(super) struct CleanUpWait {
     lets_expire: bool,
     /// When to look whether a reader has taken its demotion.
     read_by: Instant,
+    /// When to offer the job's progress next, once the lease is gone. Never if there is nothing to offer.
+    offer_at: Instant,
     /// How long not to contend once the clean-up has ended.
     pause: Duration,
 }
@@ -59,6 +61,7 @@ impl CleanUpWait {
             is_limited: must_hand_over || step.timing.is_grace_period_set,
             lets_expire: false,
             read_by: Instant::NEVER,
+            offer_at: Instant::NEVER,
             pause: term.pause,
         })
     }
@@ -100,7 +103,7 @@ impl Releasing {
             LeaseFate::MayBeHeld if wait.lets_expire => self.lease.expires_at,
             LeaseFate::MayBeHeld => self.lease.due_at(),
             // However the lease was lost, nothing is left to renew.
-            LeaseFate::Vanished | LeaseFate::Gone => Instant::NEVER,
+            LeaseFate::Vanished | LeaseFate::Expired | LeaseFate::Gone => wait.offer_at,
         };
         // A request in flight needs no timer, because its answer wakes the machine.
         Some(wait.overrun_at.min(wait.read_by).min(requests.if_idle(renewal_or_expiry)))
@@ -168,11 +171,27 @@ impl Releasing {
 
         if !self.renews_for_job() {
             self.note_expiry(step);
+            self.offer_if_due(step);
         } else if step.requests.is_idle() && step.now >= self.lease.due_at() {
-            // The timeout leaves time for a retry.
-            self.lease.renew(step.candidacy.cap_at_stop(step.now + step.timing.retry_limit()), step);
+            self.renew(step);
         }
         Phase::Releasing(self)
+    }
+
+    /// Renews or restores the lease. The timeout leaves time for a retry.
+    pub(super) fn renew(&mut self, step: &mut Step<'_>) {
+        self.lease.renew(step.candidacy.cap_at_stop(step.now + step.timing.retry_limit()), step);
+    }
+
+    /// Offers the job's progress as a follower would, since a clean-up without a lease can take any time.
+    fn offer_if_due(&mut self, step: &mut Step<'_>) {
+        let Some(wait) = &mut self.clean_up else { return };
+        if self.fate == LeaseFate::MayBeHeld || !step.has_offer() {
+            wait.offer_at = Instant::NEVER;
+        } else if step.requests.is_idle() && (wait.offer_at == Instant::NEVER || step.now >= wait.offer_at) {
+            wait.offer_at = step.now + step.timing.renewal_interval();
+            step.send(Action::Look, step.candidacy.cap_at_stop(step.now + step.timing.look_limit()));
+        }
     }
 
     /// Leaves the job at most one grace period from now, unless that period is still postponed for a starting service.

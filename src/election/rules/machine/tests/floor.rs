@@ -81,8 +81,9 @@ fn the_winner_on_an_old_primary_has_the_leader_resign_and_hears_its_release() {
     let mut scene = leading(TIMING);
     scene.wakes(500, &["renew 7 by 950"]);
     let effects = ["5 is below 7", "demoted 7 lost", "leader other 5", "raise to 7 by 1010"];
+    scene.answer(505, held("other", 5, 900), &["restore 7 by 950"]);
     scene.answer(510, held("other", 5, 900), &effects).answer(520, RECORDED, &["done"]);
-    scene.at(600, Input::ReleaseNotified { token: 5 }, &["acquire attempt 2 floor 7 by 1100"]);
+    scene.at(600, Input::ReleaseNotified { token: 5 }, &["acquire attempt 3 floor 7 by 1100"]);
 }
 
 /// Gives a new machine these answers, each as soon as it asks. Returns whether it then raises the floor.

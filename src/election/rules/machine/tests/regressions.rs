@@ -119,7 +119,9 @@ impl Stage {
     fn run(&mut self, until: u64) {
         loop {
             let request = self.in_flight.as_ref().map(|request| request.due.min(request.until));
-            let wake = millis(self.machine.wake_at()).map(|at| at.max(self.now));
+            // The stage counts whole milliseconds, so it rounds up.
+            let wake =
+                millis(self.machine.wake_at() + (MS - Duration::from_nanos(1))).map(|at| at.max(self.now));
             let Some(next) = request.into_iter().chain(wake).min().filter(|next| *next <= until) else {
                 self.now = until;
                 return;

@@ -50,7 +50,7 @@ fn callbacks_a_failure_and_a_grace_period_of_the_users_let_it_expire() {
 fn a_failure_or_a_resignation_during_the_clean_up_lets_it_expire() {
     lets_expire(stepped_down(DEFAULT_GRACE).at(450, Input::JobFailed { token: 7 }, &[]), 1100);
 
-    let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true, proved_at: None });
+    let asked = Ok(Answer::Renewed { left: 500 * MS, resign: true, proved_at: None, parked_at: None });
     let mut scene = stepped_down(DEFAULT_GRACE);
     scene.wakes(600, &["renew 7 by 766"]).answer(610, asked, &[]);
     assert!(!scene.machine.relies_on_lease());
@@ -91,18 +91,14 @@ fn a_lost_lease_is_restored_for_it() {
 }
 
 #[test]
-fn an_expired_lease_is_taken_back_once_and_never_from_another_instance() {
+fn an_expired_lease_is_taken_back_in_one_call_and_never_from_another_instance() {
     let mut scene = stepped_down(DEFAULT_GRACE);
-    scene.at(1500, Input::Tick, &["renew 7 by 1666"]).answer(
-        1510,
-        Ok(Answer::Vacant),
-        &["take 7 back by 1676"],
-    );
+    scene.at(1500, Input::Tick, &["take 7 back by 1666"]);
     scene.answer(1520, Ok(Answer::Vacant), &[]);
     assert!(!scene.machine.relies_on_lease());
 
     let mut scene = stepped_down(DEFAULT_GRACE);
-    scene.at(1500, Input::Tick, &["renew 7 by 1666"]).answer(
+    scene.at(1500, Input::Tick, &["take 7 back by 1666"]).answer(
         1510,
         held("other", 9, 100),
         &["leader other 9"],
@@ -115,6 +111,6 @@ fn its_deadline_counts_from_the_proof_that_the_server_is_the_primary() {
     let mut scene = stepped_down(DEFAULT_GRACE);
     let proved_at = Some(Instant::from_millis(500));
     scene.wakes(600, &["renew 7 by 766"]);
-    scene.answer(610, Ok(Answer::Renewed { left: 500 * MS, resign: false, proved_at }), &[]);
+    scene.answer(610, Ok(Answer::Renewed { left: 500 * MS, resign: false, proved_at, parked_at: None }), &[]);
     assert_eq!(scene.kept_until, Some(500 + 950));
 }

@@ -12,7 +12,11 @@ fn awaiting_start() -> Scene {
     scene.job.starting_until = Some(Instant::from_millis(700));
     let now = Moment { at: Instant::from_millis(100), dice: 0.0 };
     scene.machine.handle(now, scene.job, Input::SetCandidate(false), &mut Vec::new());
-    scene.answer(100, Ok(Answer::Renewed { left: 900 * MS, resign: false, proved_at: None }), &[]);
+    scene.answer(
+        100,
+        Ok(Answer::Renewed { left: 900 * MS, resign: false, proved_at: None, parked_at: None }),
+        &[],
+    );
     scene.wakes(600, &[&format!("renew 7 by {}", 600 + TIMING.retry_limit().as_millis())]);
     scene
 }

@@ -14,7 +14,7 @@ use crate::base::{Instant, log};
 use crate::election::leadership::Event;
 use crate::election::model::{
     Action, Demotion, Error, Hold, InstanceId, JobScript, Leader, LeaseOperation, LeaseScript,
-    NO_EXPIRY_ADVICE, Operation, Reason, Role, Strictness, UNUSED,
+    NO_EXPIRY_ADVICE, Operation, Progress, Reason, Role, Strictness, UNUSED,
 };
 use crate::election::rules::machine::{Effect, Input, UnreleasedLease};
 use crate::election::runtime::callbacks::queue::DemoteOutcome;
@@ -85,9 +85,9 @@ impl Election {
                     self.shared.note_restore();
                     self.log_restored_lease();
                 }
-                Effect::LeaseParked { remaining } => {
+                Effect::LeaseParked { remaining, has_seen_term } => {
                     self.shared.note_parking();
-                    self.log_parked_lease(remaining);
+                    self.log_parked_lease(remaining, has_seen_term);
                 }
                 Effect::LeaderBelowFloor { token, floor } => self.log_leader_below_floor(token, floor),
                 Effect::TokenFarAhead { token, by } => self.log_token_far_ahead(token, by),
@@ -125,14 +125,17 @@ impl Election {
             // The other actions neither count as an attempt nor give up the lease.
             _ => {}
         }
-        let checkpoint = match action {
-            Action::Renew { token } | Action::Restore { token, .. } => self.shared.checkpoint_of(token),
-            _ => None,
+        let progress = match (action, self.machine.latest_term()) {
+            (Action::Renew { token }, _) => {
+                Progress { checkpoint: self.shared.checkpoint_of(token), ..Progress::default() }
+            }
+            (Action::Restore { token, .. }, _) | (_, Some(token)) => self.shared.progress(token),
+            (_, None) => Progress::default(),
         };
         IoRequest::Send(QueuedOperation {
             election: self.number(),
             purpose: Purpose::Machine { op },
-            operation: LeaseOperation { checkpoint, ..self.lease_operation(script) },
+            operation: LeaseOperation { progress, ..self.lease_operation(script) },
             until,
         })
     }
@@ -187,6 +190,7 @@ impl Election {
         LeaseOperation {
             id: self.id.clone(),
             ttl: self.timing.ttl,
+            jitter: self.timing.jitter,
             strict: self.timing.strict,
             ..LeaseOperation::new(self.group(), script)
         }
@@ -452,12 +456,17 @@ impl Election {
         self.handle.log_counted(Topic::LeaseRestored, &message);
     }
 
-    fn log_parked_lease(&self, remaining: Duration) {
-        let message = format!(
-            "the server is new, or Redis may have lost a lease whose holder still leads, so no other instance can take \
-             over for {remaining:.1?}; a restart, a failover, a flush or an eviction can lose other data too, such as \
-             tasks or a checkpoint; only on a test server, ?ephemeral=true in the URL avoids the wait"
-        );
+    fn log_parked_lease(&self, remaining: Duration, has_seen_term: bool) {
+        let message = if has_seen_term {
+            format!(
+                "Redis was away or has lost the lease, and its holder may still be working, so no other instance can take \
+                 over for {remaining:.1?}; a restart, a failover, a flush or an eviction can lose other data too, such as tasks"
+            )
+        } else {
+            format!(
+                "no leader for {remaining:.1?}, since this server is new or may have lost a lease that is still valid"
+            )
+        };
         self.handle.log_counted(Topic::LeaseParked, &message);
     }
 

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 
-use super::Election;
+use super::{AnnouncedTerm, Election};
 use crate::base::Instant;
 use crate::election::leadership::{Event, IfEnded};
 use crate::election::model::{Answer, Error, ErrorKind, Hold, Operation, RenewErrorPolicy};
@@ -25,6 +25,7 @@ impl Election {
     pub(crate) fn accept(&mut self, command: Command) -> Option<Input> {
         match command {
             Command::Stop => Some(Input::Stop),
+            Command::OutageEnded => Some(Input::OutageEnded),
             Command::RenewNow => Some(Input::RenewNow),
             Command::FenceAhead { highest } => Some(Input::FenceAhead { highest }),
             Command::StepDown { pause, failure, done } => Some(self.step_down(pause, failure, done)),
@@ -206,7 +207,8 @@ impl Election {
             // The machine moves the deadline, with `Effect::Renewed` or `Effect::LeaseKept`.
             Answer::Renewed { .. } => {}
             // The machine restores the lease, or ends the term as lost.
-            _ if self.term.is_promoted() && answer.lacks_term_of(&self.id) => {}
+            _ if let AnnouncedTerm::Promoted { token, .. } = self.term
+                && answer.lacks_term_of(&self.id, token) => {}
             // Raising the floor leaves the lease alone.
             Answer::Recorded => {}
             // Any other answer, even a newly acquired lease, means that the latest term's lease is gone.

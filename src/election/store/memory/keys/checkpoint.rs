@@ -1,9 +1,9 @@
-//! What the scripts of `includes/checkpoint.lua` do.
+//! What the scripts of `includes/checkpoint.lua` and `includes/progress.lua` do.
 
 use std::sync::Arc;
 
 use super::GroupKeys;
-use crate::election::model::{Answer, Checkpoint, InstanceId, JobAnswer};
+use crate::election::model::{Answer, Checkpoint, InstanceId, JobAnswer, Progress};
 
 impl GroupKeys {
     pub(super) fn read_checkpoint(&self, id: &InstanceId, token: u64) -> Answer {
@@ -22,15 +22,27 @@ impl GroupKeys {
         Answer::Job(JobAnswer::Saved { at })
     }
 
+    /// Stores whatever is newer than the record's, for the term with this token.
+    pub(super) fn write_progress(&mut self, progress: &Progress, token: u64) {
+        if let Some(checkpoint) = &progress.checkpoint {
+            self.write_checkpoint(checkpoint, token);
+        }
+        self.period = self.period.max(progress.period);
+    }
+
     /// Stores a checkpoint for the term with this token, unless the store has it or a newer one.
-    pub(super) fn write_checkpoint(&mut self, checkpoint: &Arc<Checkpoint>, token: u64) {
+    fn write_checkpoint(&mut self, checkpoint: &Arc<Checkpoint>, token: u64) {
         if self.lacks_checkpoint(checkpoint, token) {
             self.checkpoint = Some(Arc::clone(checkpoint));
         }
     }
 
     pub(super) fn lacks_checkpoint(&self, checkpoint: &Checkpoint, token: u64) -> bool {
-        let stored = self.checkpoint.as_ref().map(|stored| stored.version);
-        stored.is_none_or(|stored| stored < checkpoint.version || stored.token > token)
+        match &self.checkpoint {
+            // An operator has lowered the token, unless the lease was only taken back.
+            Some(stored) if stored.version.token > token => self.kept != Some(token),
+            Some(stored) => stored.version < checkpoint.version,
+            None => true,
+        }
     }
 }

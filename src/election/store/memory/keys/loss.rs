@@ -1,10 +1,20 @@
-//! What `loss.lua` and `restore.lua` do: nobody wins while an earlier lease may still be valid, and only its holder may put it back.
+//! What `loss.lua`, `restore.lua` and `offer.lua` do: nobody wins while an earlier lease may still be valid, and only its holder may put it back.
 
 use std::time::Duration;
 
 use super::{AcquireRequest, GroupKeys, Lease, ServerState};
-use crate::election::model::{Answer, HIGHEST_FLOOR, HeldLease, ScriptReply, Strictness};
+use crate::base::millis;
+use crate::election::model::{Answer, HIGHEST_FLOOR, HeldLease, Progress, ScriptReply, Strictness};
+use crate::lua::constants::{LATE_ATTEMPT_MS, LONGEST_TAKE_BACK_MS};
 use crate::redis::CallError;
+
+/// The arguments that a restore has beside those of an acquire.
+#[derive(Clone, Copy)]
+pub(super) struct Restore<'a> {
+    pub(super) has_lapsed: bool,
+    pub(super) ends_parking: Option<u64>,
+    pub(super) progress: &'a Progress,
+}
 
 impl GroupKeys {
     /// Records that the term key is on another server than before, if it is.
@@ -20,17 +30,17 @@ impl GroupKeys {
     }
 
     /// Records each new sign that the term key may have lost a term.
-    pub(super) fn note_loss(&mut self, request: &AcquireRequest, server: ServerState<'_>) {
+    pub(super) fn note_loss(&mut self, seen_token: u64, known_ttl: Duration, server: ServerState<'_>) {
         let has_token = self.term.as_ref().is_some_and(|term| term.token > 0);
         let is_missing = !has_token && self.server.is_none() && self.lost_at.is_none();
-        let has_seen_later_term = request.floor > self.highest_token() && request.floor <= HIGHEST_FLOOR;
+        let has_seen_later_term = seen_token > self.highest_token() && seen_token <= HIGHEST_FLOOR;
         if is_missing {
             self.record_new_server(server);
         } else {
             self.note_new_server(server);
         }
         if has_seen_later_term {
-            self.floor = Some(request.floor);
+            self.floor = Some(seen_token);
             self.server = Some(server.id.clone());
         }
         if has_seen_later_term || (is_missing && server.has_dropped_keys) {
@@ -43,8 +53,46 @@ impl GroupKeys {
         if is_missing || has_seen_later_term {
             // Instances with a shorter ttl have to wait as long as this one.
             let term = self.term.get_or_insert_default();
-            term.ttl = term.ttl.max(request.known_ttl);
+            term.ttl = term.ttl.max(known_ttl);
         }
+    }
+
+    /// Puts back the progress that a former leader knows, if the record is that of its term or may have lost that term.
+    pub(super) fn take_offer(&mut self, offer: &Progress, known_ttl: Duration, server: ServerState<'_>) {
+        match self.term.as_ref().filter(|term| term.token > 0) {
+            Some(term) if term.token > offer.token => return,
+            // A record without a holder was forgotten.
+            Some(term) if term.token == offer.token && term.holder.as_str().is_empty() => return,
+            Some(term) if term.token == offer.token => return self.write_progress(offer, offer.token),
+            Some(_) => {
+                self.note_new_server(server);
+                // On a server whose clock is behind, a smaller token can be that of a later term.
+                if self.lost_at.is_none() {
+                    return;
+                }
+            }
+            None => {}
+        }
+        self.note_loss(offer.token, known_ttl, server);
+        self.floor = self.floor.max(Some(offer.token));
+        self.write_progress(offer, offer.token);
+    }
+
+    /// Parks an expired lease for a moment if the caller comes out of an outage, so that a running job can take it back.
+    pub(super) fn wait_for_running_job(&mut self, request: &AcquireRequest, server: ServerState<'_>) {
+        let now = server.now;
+        let Some(term) = self.term.as_mut().filter(|term| term.holder != request.caller.id) else { return };
+        let is_undecided =
+            |until: &Duration| !until.is_zero() && *until <= now && Some(*until) != self.waited;
+        let Some(expired_at) = term.until.filter(is_undecided) else { return };
+
+        let drift = term.ttl.min(request.wait) / 50;
+        let due_at = expired_at + request.jitter + drift + Duration::from_millis(LATE_ATTEMPT_MS);
+        let is_timed = server.has_standbys() && request.floor == term.token;
+        if request.after_outage || (is_timed && now > due_at) {
+            term.until = Some(now + Duration::from_millis((millis(term.ttl) / 4).min(LONGEST_TAKE_BACK_MS)));
+        }
+        self.waited = term.until;
     }
 
     /// For how long an attempt has to wait, because an earlier lease may be valid. `None` if it may win.
@@ -99,19 +147,21 @@ impl GroupKeys {
     pub(super) fn restore(
         &mut self,
         request: &AcquireRequest,
-        has_expired: bool,
+        restore: Restore<'_>,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        if self.is_held_by_another(request) {
+        let token = request.floor;
+        let prevails = !restore.has_lapsed && self.is_taken_back_before(token);
+        if self.is_held_by_another(request) && !prevails {
             return Ok(self.look(server.now).into());
         }
-        self.note_loss(request, server);
-        if !self.may_restore(request, has_expired, server.now) {
+        self.note_loss(token, request.known_ttl, server);
+        if !self.may_restore(request, restore.has_lapsed, server.now) {
             return Ok(self.look(server.now).into());
         }
         let replicas = self.check_replicas(request.strict, server)?;
 
-        let token = request.floor;
+        let recorded_ttl = self.term.as_ref().map(|term| term.ttl).unwrap_or_default();
         let expires = Some(server.now.saturating_add(request.ttl));
         match self.term_of(&request.caller.id, token) {
             Some(term) => {
@@ -122,12 +172,35 @@ impl GroupKeys {
         }
         self.server = Some(server.id.clone());
         self.lease = Some(Lease { holder: request.caller.id.clone(), expires });
-        Ok(replicas.reply(Answer::Renewed { left: Duration::ZERO, resign: false, proved_at: None }, server))
+        self.write_progress(restore.progress, token);
+
+        if restore.has_lapsed {
+            self.kept = Some(token);
+            // A later leader's lease may still be valid, and may have a longer ttl.
+            self.term.get_or_insert_default().ttl = recorded_ttl.max(request.ttl);
+        } else if self.lost_at.map(millis) == restore.ends_parking {
+            self.lost_at = None;
+        }
+        let parked_at = self.parked_at(request.strict);
+        Ok(replicas.reply(
+            Answer::Renewed { left: Duration::ZERO, resign: false, proved_at: None, parked_at },
+            server,
+        ))
     }
 
-    /// Whether the lease is parked, and the record has neither a later term nor the end of this one. A lease that has
-    /// expired need not be parked, but only its own record shows that no later term has begun.
-    fn may_restore(&self, request: &AcquireRequest, has_expired: bool, now: Duration) -> bool {
+    /// See [`Answer::Renewed`].
+    pub(super) fn parked_at(&self, strict: Option<Strictness>) -> Option<u64> {
+        self.lost_at.filter(|_| strict.is_none()).map(millis)
+    }
+
+    /// Whether the lease was only taken back, for a term before the one with this token.
+    fn is_taken_back_before(&self, token: u64) -> bool {
+        let Some((lease, term)) = self.lease.as_ref().zip(self.term.as_ref()) else { return false };
+        lease.holder == term.holder && self.kept == Some(term.token) && term.token < token
+    }
+
+    /// Whether the record has neither a later term nor the end of this one, and the lease is parked or is being taken back.
+    fn may_restore(&self, request: &AcquireRequest, has_lapsed: bool, now: Duration) -> bool {
         let token = request.floor;
         if self.highest_token() > token {
             return false;
@@ -137,12 +210,9 @@ impl GroupKeys {
         {
             return false;
         }
-        if has_expired {
-            return recorded.is_some();
-        }
 
         let has_vanished = recorded.is_some_and(|term| term.until > Some(now));
-        has_vanished || self.lost_at.is_some_and(|lost_at| lost_at + request.ttl > now)
+        has_lapsed || has_vanished || self.lost_at.is_some_and(|lost_at| lost_at + request.ttl > now)
     }
 
     fn highest_token(&self) -> u64 {

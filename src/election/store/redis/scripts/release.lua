@@ -1,4 +1,5 @@
--- Deletes the lease, if this id holds it with this token. Then wakes the successor, or else all followers.
+-- Deletes the lease, if this id holds it with this token, or ends the wait for it if it has vanished or expired.
+-- Then wakes the successor, or else all followers.
 -- KEYS: lease, term.
 -- ARGV: id, token, whether to notify the followers (1 or 0), why the term has ended.
 -- Returns 'handed' if it has woken a successor; 'released', and any error of PUBLISH; 'vacant'; or what
@@ -6,6 +7,7 @@
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
+--#include "includes/new_server.lua"
 --#include "includes/skip_tokens.lua"
 --#include "includes/term_ended.lua"
 --#include "includes/wake.lua"
@@ -20,7 +22,7 @@ local refused = check_write(term_key)
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
-local term = read_fields(term_key, {'token', 'holder', 'until', 'since', 'floor'})
+local term = read_fields(term_key, {'token', 'holder', 'until', 'since', 'floor', 'server', 'lost_at'})
 
 -- A late release of an earlier term has another token, so it cannot end a later term of the same instance.
 local is_own_lease = holder == id and term.token == token
@@ -28,13 +30,16 @@ if holder and not is_own_lease then return held(lease, term_key, holder) end
 
 -- Other instances wait until the recorded expiry. This term has ended, so they need not.
 local is_own_term = term.holder == id and term.token == token
-if is_own_term and term['until'] then redis.call('HSET', term_key, 'until', '0') end
+local expiry = is_own_term and tonumber(term['until']) or 0
+if expiry > 0 then redis.call('HSET', term_key, 'until', '0') end
 
-if not holder then return {'vacant'} end
+if not holder and expiry == 0 then return {'vacant'} end
 redis.call('DEL', lease)
+-- After an outage, monitors need a date from which to expect the instances back.
+if not holder then note_new_server(term_key, term.server, term.lost_at, server_millis()) end
 
 -- The lease is free. A damaged record must not fail the release.
-pcall(record_end, term_key, token, term.since, reason)
+pcall(record_end, term_key, token, term.since, reason, not holder and expiry * 1000)
 if reason == 'stepped_down' then pcall(give_turn, term_key, token) end
 
 local has_woken = false

@@ -2,8 +2,8 @@
 -- KEYS: lease, term.
 -- ARGV: id, token, ttl (ms); in strict mode also the longest ttl (ms) and the number of replicas. One further
 -- argument must have no effect, since verify_checkpoint.lua needs it.
--- Returns 'renewed' or 'resign', the time that was left (ms), and what `describe_data_set` returns; 'vacant';
--- or what includes/held.lua returns.
+-- Returns 'renewed' or 'resign', the time that was left (ms), and what `describe_data_set` returns or else any `lost_at`;
+-- 'vacant'; or what includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
 --#include "includes/held.lua"
@@ -20,8 +20,8 @@ if refused then return refused end
 -- Only the holder may renew, and only with the latest term's token.
 local holder = redis.call('GET', lease)
 if not holder then return {'vacant'} end
-local latest, resign, runs, server, lost_at, unconfirmed =
-  unpack(redis.call('HMGET', term_key, 'token', 'resign', 'runs', 'server', 'lost_at', 'unconfirmed'))
+local latest, resign, runs, server, lost_at, unconfirmed, floor =
+  unpack(redis.call('HMGET', term_key, 'token', 'resign', 'runs', 'server', 'lost_at', 'unconfirmed', 'floor'))
 if holder ~= id or token ~= latest then return held(lease, term_key, holder) end
 
 local data_set
@@ -33,12 +33,13 @@ local left = redis.call('PTTL', lease)
 local now = server_millis()
 redis.call('PEXPIRE', lease, ttl)
 redis.call('HSET', term_key, 'until', digits(now + ttl))
--- The wait after a failover then passes during this term, even if no standby looks.
-note_new_server(term_key, server, lost_at, now)
+-- The leader can end the wait after a failover, unless somebody knows of a later term.
+lost_at = note_new_server(term_key, server, lost_at, now)
+if (tonumber(floor) or 0) > tonumber(token) then lost_at = nil end
 
 -- A failover can keep a strict win and lose its confirmation.
 if unconfirmed then redis.call('HDEL', term_key, 'unconfirmed') end
 -- If the leader of a group with runs dies, its run has ended about now.
 if runs then redis.call('HSET', term_key, 'renewed', digits(math.floor(now / 1000))) end
 -- `resign` is the token of a term whose leader is asked to step down.
-return {resign == token and 'resign' or 'renewed', left, describe_data_set(data_set)}
+return {resign == token and 'resign' or 'renewed', left, describe_data_set(data_set) or lost_at}

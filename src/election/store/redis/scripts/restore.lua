@@ -1,34 +1,38 @@
--- Puts back a lease that the server has lost, its record and its checkpoint, so that its leader keeps the term.
--- includes/loss.lua has the rules.
+-- Puts back a lease that the server has lost, its record and its job's progress, so that its leader keeps the term. After
+-- its deadline, a job that still runs *takes the lease back* this way. includes/loss.lua has the rules.
 -- KEYS: lease, term.
--- ARGV: whether the lease has expired (1 or 0); the two fields of includes/checkpoint.lua, which are empty without a
--- checkpoint; the fields of a caller, which includes/follow.lua describes. Its floor is the token of its term.
--- Returns 'renewed', 0 and what `describe_data_set` returns; 'vacant'; or what includes/held.lua returns.
+-- ARGV: whether the caller's deadline has ever lapsed (1 or 0); the field `lost_at` of a parking to end, or ''; the three
+-- fields of includes/progress.lua; the fields of a caller, which includes/follow.lua describes. Its floor is its term's token.
+-- Returns 'renewed', 0, and what `describe_data_set` returns or else any `lost_at`; 'vacant'; or what includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
---#include "includes/checkpoint.lua"
 --#include "includes/follow.lua"
 --#include "includes/held.lua"
 --#include "includes/loss.lua"
 --#include "includes/new_term.lua"
+--#include "includes/progress.lua"
 --#include "includes/quorum.lua"
 
 local lease, term_key = unpack(KEYS)
-local has_expired = ARGV[1] == '1'
-local saved, checkpoint = ARGV[2], ARGV[3]
-local caller = new_caller(unpack(ARGV, 4))
+local has_lapsed = ARGV[1] == '1'
+local parking, saved, checkpoint, period = unpack(ARGV, 2)
+local caller = new_caller(unpack(ARGV, 6))
 local token = digits(caller.floor)
 
--- Whether the lease is parked, and the record has neither a later term nor the end of this one. A lease that has expired
--- need not be parked, but only its own record shows that no later term has begun.
+-- Whether this holder has only taken the lease back for an earlier term, while the caller's own lease is valid.
+local function prevails_over(holder)
+  local last = read_last_term(term_key)
+  return not has_lapsed and last.holder == holder and last.kept == last.token
+    and (tonumber(last.token) or math.huge) < caller.floor
+end
+
+-- Whether the record has neither a later term nor the end of this one, and the lease is parked or is being taken back.
 local function may_restore(last, now)
   if math.max(tonumber(last.token) or 0, tonumber(last.floor) or 0) > caller.floor then return false end
 
   local is_recorded = last.token == token
   if is_recorded and (last.holder ~= caller.id or last['until'] == '0') then return false end
-  if has_expired then return is_recorded end
-
-  if caller.is_ephemeral and not last.token then return true end
+  if has_lapsed or caller.is_ephemeral and not last.token then return true end
 
   local has_vanished = is_recorded and (tonumber(last['until']) or 0) > now
   return has_vanished or (tonumber(last.lost_at) or 0) + caller.ttl > now
@@ -39,7 +43,8 @@ local refused = check_write(term_key)
 if refused then return refused end
 
 local holder = redis.call('GET', lease)
-if holder and holder ~= caller.id then return held(lease, term_key, holder) end
+local is_replacing = holder and holder ~= caller.id
+if is_replacing and not prevails_over(holder) then return held(lease, term_key, holder) end
 
 note_loss(term_key, caller)
 local last = read_last_term(term_key)
@@ -62,7 +67,16 @@ else
   local since = digits(math.min(caller.floor, now_us))
   write_term(term_key, caller, {token = token, since = since, now_ms = now, last = last})
 end
-if saved ~= '' then write_checkpoint(term_key, saved, checkpoint, token) end
+write_progress(term_key, token, saved, checkpoint, period)
 redis.call('SET', lease, caller.id, 'PX', caller.ttl)
 record_lease(term_key, caller, now)
-return {'renewed', 0, describe_data_set(data_set)}
+
+local lost_at = last.lost_at
+if has_lapsed then
+  -- A later leader's lease may still be valid, and may have a longer ttl.
+  redis.call('HSET', term_key, 'kept', token, 'ttl', digits(math.max(caller.ttl, tonumber(last.ttl) or 0)))
+elseif lost_at == parking then
+  redis.call('HDEL', term_key, 'lost_at')
+  lost_at = false
+end
+return {'renewed', 0, describe_data_set(data_set) or tonumber(lost_at)}

@@ -141,7 +141,7 @@ fn is_exact(action: Action, reply: &Value, answer: &Answer, ttl: Duration) -> bo
         (
             Action::Renew { .. },
             [word, Value::Int(left)],
-            Answer::Renewed { left: parsed, resign: false, proved_at: None },
+            Answer::Renewed { left: parsed, resign: false, proved_at: None, parked_at: None },
         ) => {
             let expected = if *left == -1 { ttl.as_millis() } else { left.unsigned_abs().into() };
             *word == bulk("renewed") && *left >= -1 && parsed.as_millis() == expected

@@ -44,7 +44,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (
             operation(ACQUIRES),
             script!("acquire.lua"),
-            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "5000", "", ""][..],
+            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "5000", "", "", "0"][..],
         ),
         (operation(RENEWS), script!("renew.lua"), &["me", "42", "5000"]),
         (operation(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),
@@ -52,7 +52,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (
             strict(ACQUIRES),
             script!("acquire.lua"),
-            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "7000", "7000", "3"],
+            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "7000", "7000", "3", "0"],
         ),
         (strict(RENEWS), script!("renew.lua"), &["me", "42", "5000", "7000", "3"]),
         (strict(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),
@@ -144,17 +144,17 @@ fn every_reply_that_a_script_gives_is_read() {
         (
             RENEWS,
             "*2\r\n$7\r\nrenewed\r\n:1200\r\n",
-            Some(Answer::Renewed { left: millis(1_200), resign: false, proved_at: None }),
+            Some(Answer::Renewed { left: millis(1_200), resign: false, proved_at: None, parked_at: None }),
         ),
         (
             RENEWS,
             "*2\r\n$7\r\nrenewed\r\n:-1\r\n",
-            Some(Answer::Renewed { left: millis(5_000), resign: false, proved_at: None }),
+            Some(Answer::Renewed { left: millis(5_000), resign: false, proved_at: None, parked_at: None }),
         ),
         (
             RENEWS,
             "*2\r\n$6\r\nresign\r\n:1200\r\n",
-            Some(Answer::Renewed { left: millis(1_200), resign: true, proved_at: None }),
+            Some(Answer::Renewed { left: millis(1_200), resign: true, proved_at: None, parked_at: None }),
         ),
         (RENEWS, "*1\r\n$6\r\nvacant\r\n", Some(Answer::Vacant)),
         (RELEASES, "*1\r\n$6\r\nvacant\r\n", Some(Answer::Vacant)),
@@ -177,7 +177,8 @@ fn in_strict_mode_a_reply_names_the_data_set() {
     let parked = || Answer::Held(HeldLease::lost(Duration::from_millis(7)));
     let won = Answer::Won { token: 42, ahead: Duration::ZERO };
     let abc = Some(DataSetId::from("abc"));
-    let renewed = Answer::Renewed { left: Duration::from_millis(9), resign: false, proved_at: None };
+    let renewed =
+        Answer::Renewed { left: Duration::from_millis(9), resign: false, proved_at: None, parked_at: None };
     for (action, reply, expected) in [
         (ACQUIRES, "*4\r\n$3\r\nwon\r\n$2\r\n42\r\n$2\r\n42\r\n*1\r\n$3\r\nabc\r\n", Some((won, &abc))),
         (ACQUIRES, "*3\r\n$3\r\nwon\r\n$2\r\n42\r\n$2\r\n42\r\n", None),
@@ -291,7 +292,7 @@ fn a_long_holder_is_shortened_but_the_longest_id_stays_complete() {
 
 #[test]
 fn whole_commands_stay_small() {
-    for (action, limit) in [(ACQUIRES, 28_500), (RENEWS, 7100), (RELEASES, 11_200), (Action::Look, 2200)] {
+    for (action, limit) in [(ACQUIRES, 29_500), (RENEWS, 7100), (RELEASES, 13_500), (Action::Look, 2200)] {
         let build = if matches!(action, Action::Acquire { .. }) { first_acquire_command } else { command };
         let bytes = build(&operation(action)).get_packed_command().len();
         assert!(bytes <= limit, "{action:?} sends {bytes} bytes");

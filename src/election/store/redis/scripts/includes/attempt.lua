@@ -30,6 +30,24 @@ local function record_strict_win(term_key, caller, token, data_set_id)
   if caller.replicas > 0 then redis.call('HSET', term_key, 'unconfirmed', token) end
 end
 
+-- Parks an expired lease for a moment if the caller comes out of an outage. Its holder may have been cut off too, and its
+-- job may still run. This is decided once for each expiry, and a release ends the wait.
+local function wait_for_running_job(term_key, caller, last, now)
+  local expired_at = tonumber(last['until']) or 0
+  if expired_at == 0 or expired_at > now or last.holder == caller.id or last.waited == last['until'] then return end
+
+  -- A standby times its attempt for the expiry, though not for a shard. A late one has hung in an outage without failing.
+  local ttl = tonumber(last.ttl) or 0
+  local drift = math.min(ttl, caller.wait) / 50
+  local is_timed = caller.kind ~= 'shards' and caller.floor == tonumber(last.token)
+  local is_late = is_timed and now > expired_at + caller.jitter + drift + LATE_ATTEMPT_MS
+  if caller.after_outage or is_late then
+    last['until'] = digits(now + math.min(math.floor(ttl / 4), LONGEST_TAKE_BACK_MS))
+  end
+  last.waited = last['until']
+  redis.call('HSET', term_key, 'until', last['until'], 'waited', last.waited)
+end
+
 -- Returns the script's reply if the lease is parked, and otherwise nothing. `data_set` comes from
 -- `check_replicas`.
 local function wait_if_parked(term_key, caller, term, data_set)
@@ -67,7 +85,9 @@ local function acquire(lease, term_key, caller, holder)
 
   local data_set
   if caller.replicas then data_set, refusal = check_replicas(term_key, caller.replicas, caller.longest) end
-  refusal = refusal or wait_if_parked(term_key, caller, term, data_set)
+  if refusal then return refusal end
+  wait_for_running_job(term_key, caller, term.last, term.now_ms)
+  refusal = wait_if_parked(term_key, caller, term, data_set)
   if refusal then return refusal end
 
   -- If a standby with a better rank should get the free lease, the reply makes the caller try again soon.
@@ -83,6 +103,7 @@ local function acquire(lease, term_key, caller, holder)
 
   -- This comes last, so that a user who may not set the lease cannot park it.
   record_lease(term_key, caller, term.now_ms)
-  if term.last.lost_at then redis.call('HDEL', term_key, 'lost_at') end
+  local last = term.last
+  if last.lost_at or last.kept or last.waited then redis.call('HDEL', term_key, 'lost_at', 'kept', 'waited') end
   return {'won', term.token, term.since, describe_data_set(data_set, true)}
 end

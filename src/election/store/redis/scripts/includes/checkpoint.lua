@@ -14,10 +14,12 @@ end
 
 -- Whether the store lacks the checkpoint that `saved` describes, and has no newer one. `term_token` is the caller's.
 local function lacks_checkpoint(term_key, saved, term_token)
-  local stored_token, stored_number = parse_version(redis.call('HMGET', term_key, 'saved')[1])
+  local stored, kept = unpack(redis.call('HMGET', term_key, 'saved', 'kept'))
+  local stored_token, stored_number = parse_version(stored)
   local token, number = parse_version(saved)
-  -- Only an operator who lowers the group's token can cause this. It must not block all later saves.
-  if stored_token > tonumber(term_token) then return true end
+  -- An operator has lowered the group's token, which must not block all later saves. But a lease that was taken back may
+  -- really have had a successor.
+  if stored_token > tonumber(term_token) then return kept ~= term_token end
   return stored_token < token or stored_token == token and stored_number < number
 end
 

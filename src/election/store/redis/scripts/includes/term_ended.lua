@@ -14,9 +14,9 @@ local function has_recovered(streak, lasted, reason)
 end
 
 -- Records the end of the latest term in the history, and deletes the streaks that it ends.
--- `since` is when the term began, and `reason` is why it has ended.
-local function record_end(term_key, token, since, reason)
-  local now = server_micros()
+-- `since` is when the term began, and `reason` is why it has ended. `expired_at` is false unless its lease is already gone.
+local function record_end(term_key, token, since, reason, expired_at)
+  local now = math.min(server_micros(), expired_at or math.huge)
   local newest, streak = unpack(redis.call('HMGET', term_key, 'terms', 'streak'))
   if streak and has_recovered(streak, now - since, reason) then redis.call('HDEL', term_key, 'streak') end
   -- Shards have no history.

@@ -1,0 +1,37 @@
+-- Goes before an attempt, a look or a release, in the same script. Puts back the progress that a former leader knows,
+-- unless another term has begun. So it is there before anybody can win the lease.
+-- KEYS: lease, term.
+-- ARGV: the token of the caller's last term, its longest ttl (ms), the three fields of includes/progress.lua, and then the
+-- arguments of the other script. The last of all is the word 'ephemeral' if a missing record is a new group.
+-- Returns nothing, and the other script goes on.
+--#include "../../../../lua/time.lua"
+--#include "includes/check_write.lua"
+--#include "includes/loss.lua"
+--#include "includes/new_server.lua"
+--#include "includes/progress.lua"
+
+local _, term_key = unpack(KEYS)
+local token, known_ttl, saved, checkpoint, period = unpack(ARGV)
+local is_ephemeral = ARGV[#ARGV] == 'ephemeral'
+local ARGV = {unpack(ARGV, 6)}
+
+-- Whether the record is that of the caller's term, or may have lost that term.
+local function accepts_offer()
+  local latest, holder, floor, server, lost_at =
+    unpack(redis.call('HMGET', term_key, 'token', 'holder', 'floor', 'server', 'lost_at'))
+  -- A record without a holder was forgotten.
+  if latest == token then return holder end
+  -- On a server whose clock is behind, a smaller token can be that of a later term. Its win has cleared `lost_at`.
+  if latest and (tonumber(latest) or 0) > tonumber(token) then return false end
+  if latest and not note_new_server(term_key, server, lost_at, server_millis()) then return false end
+
+  note_loss(term_key, {floor = tonumber(token), known_ttl = tonumber(known_ttl), is_ephemeral = is_ephemeral})
+  -- The next term's saves must have larger versions.
+  if (tonumber(floor) or 0) < tonumber(token) then redis.call('HSET', term_key, 'floor', token) end
+  return true
+end
+
+-- This only tests that the server accepts writes, which a replica does not.
+local refused = check_write(term_key)
+if refused then return refused end
+if accepts_offer() then write_progress(term_key, token, saved, checkpoint, period) end

@@ -1,0 +1,185 @@
+//! Redis loses a checkpoint or a completed period. An instance that knows it puts it back, also after its term.
+
+use std::time::Duration;
+
+use crossbeam_channel::{Receiver, unbounded};
+use harness::electors::{
+    MS, builder, expect_listeners, follows, leads, long_lease, renews_now, side_by_side, store_at, term_of,
+};
+use harness::replicas::ok;
+use harness::{CAP, Proxy, Reply, Server, eventually, wait_until};
+use taskrunner::election::{Builder, Elector, Shards};
+
+const TTL: Duration = Duration::from_secs(3);
+const TEN_YEARS: Duration = Duration::from_secs(3650 * 24 * 3600);
+
+fn flush(server: &mut Server) {
+    ok(server, &["FLUSHALL"]);
+}
+
+fn field(server: &Server, elector: &Elector, name: &str) -> Reply {
+    server.command(&["HGET", &term_of(elector.key()), name])
+}
+
+/// A stall can end a term, so this tries again in the next.
+fn saves(elector: &Elector, value: &str) {
+    eventually(CAP, || leads(elector).save_checkpoint(value));
+}
+
+#[track_caller]
+fn first_read(elector: &Elector) -> Option<String> {
+    let value = eventually(CAP, || leads(elector).checkpoint());
+    value.map(|bytes| String::from_utf8(bytes).expect("text"))
+}
+
+#[test]
+fn a_checkpoint_survives_an_outage_that_ends_the_term() {
+    side_by_side([false, true], |has_snapshot| {
+        let mut server = Server::start();
+        let former = builder(&server.url(), "relay").ttl(TTL).wait(CAP).start().expect("good options");
+        saves(&former, "old");
+        if has_snapshot {
+            ok(&server, &["SAVE"]);
+        }
+        saves(&former, "new");
+        let standby = builder(&server.plain_url(), "relay").ttl(TTL).start().expect("good options");
+        follows(&standby);
+
+        server.kill();
+        wait_until(|| !former.is_leader());
+        server.restart();
+        assert_eq!(first_read(&standby).as_deref(), Some("new"));
+    });
+}
+
+#[test]
+fn a_drained_instance_puts_its_checkpoint_back() {
+    side_by_side([Server::restart, flush], |lose| {
+        let mut server = Server::start();
+        let former = builder(&server.url(), "relay").ttl(TTL).start().expect("good options");
+        saves(&former, "17");
+        former.set_candidate(false).expect("it releases");
+        lose(&mut server);
+        wait_until(|| field(&server, &former, "checkpoint") == Reply::Text("17".into()));
+    });
+}
+
+#[test]
+fn a_drained_instance_puts_the_checkpoint_of_its_shard_back() {
+    let mut server = Server::start();
+    let (sender, read) = unbounded();
+    let start = |url: &str| {
+        let sender = sender.clone();
+        let shards = Shards::builder(store_at(url), "feeds", ["one"]).ttl(TTL).lead(move |_, term| {
+            let found = term.checkpoint()?;
+            term.save_checkpoint("17")?;
+            sender.send(found)?;
+            Ok(term.sleep(CAP)?)
+        });
+        shards.start().expect("good options")
+    };
+    let former = start(&server.url());
+    assert_eq!(read.recv_timeout(CAP), Ok(None));
+    former.set_candidate(false).expect("it releases");
+
+    server.restart();
+    let _next = start(&server.plain_url());
+    assert_eq!(read.recv_timeout(CAP), Ok(Some(b"17".to_vec())));
+}
+
+#[test]
+fn a_stop_after_a_flush_puts_the_checkpoint_back() {
+    let mut server = Server::start();
+    let former = long_lease(&server.url(), "relay").start().expect("good options");
+    saves(&former, "17");
+    flush(&mut server);
+    former.stop().expect("it releases");
+    let next = long_lease(&server.url(), "relay").start().expect("good options");
+    assert_eq!(first_read(&next).as_deref(), Some("17"));
+}
+
+#[test]
+fn a_checkpoint_is_offered_only_until_another_term_begins() {
+    let mut server = Server::start();
+    let former = builder(&server.url(), "relay").wait(50 * MS).start().expect("good options");
+    saves(&former, "17");
+    former.set_candidate(false).expect("it releases");
+    let next = long_lease(&server.url(), "relay").start().expect("good options");
+    assert_eq!(follows(&former), next.id());
+
+    flush(&mut server);
+    server.runs_scripts(3);
+    assert_eq!(field(&server, &former, "checkpoint"), Reply::Nil);
+}
+
+#[test]
+fn an_offer_replaces_no_checkpoint_of_a_term_that_it_has_missed() {
+    let server = Server::start();
+    let link = Proxy::to(&server);
+    let former = builder(&link.url(), "relay").wait(50 * MS).start().expect("good options");
+    saves(&former, "old");
+    former.set_candidate(false).expect("it releases");
+    link.hold();
+    let next = long_lease(&server.url(), "relay").start().expect("good options");
+    saves(&next, "new");
+
+    link.pass();
+    follows(&former);
+    assert_eq!(field(&server, &former, "checkpoint"), Reply::Text("new".into()));
+}
+
+#[test]
+fn a_checkpoint_that_was_forgotten_stays_forgotten() {
+    let server = Server::start();
+    let former = builder(&server.url(), "relay").wait(50 * MS).start().expect("good options");
+    saves(&former, "17");
+    former.set_candidate(false).expect("it releases");
+    // What `forget` does to these fields.
+    server.command(&["HDEL", &term_of(former.key()), "holder", "saved", "checkpoint"]);
+    server.runs_scripts(3);
+    assert_eq!(field(&server, &former, "checkpoint"), Reply::Nil);
+}
+
+fn every(builder: Builder) -> (Elector, Receiver<()>) {
+    let (ran, runs) = unbounded();
+    (builder.every(TEN_YEARS, move |_| Ok(ran.send(())?)).start().expect("good options"), runs)
+}
+
+/// Waits until the leader has read the record, and has found the period done or has begun a run.
+fn wait_for_next_due(server: &Server, elector: &Elector) {
+    leads(elector);
+    wait_until(|| field(server, elector, "next_due") != Reply::Nil);
+}
+
+#[test]
+fn a_completed_period_does_not_run_again_after_a_loss() {
+    side_by_side([Server::restart, flush], |lose| {
+        let mut server = Server::start();
+        let (former, _runs) = every(builder(&server.url(), "report").ttl(TTL));
+        wait_until(|| field(&server, &former, "run") != Reply::Nil);
+        former.set_candidate(false).expect("it releases");
+
+        lose(&mut server);
+        let (next, runs) = every(builder(&server.plain_url(), "report").ttl(TTL));
+        wait_for_next_due(&server, &next);
+        next.stop().expect("it releases");
+        assert!(runs.is_empty() && field(&server, &next, "runs") == Reply::Nil);
+    });
+}
+
+#[test]
+fn a_leader_that_has_only_read_of_a_completed_period_puts_it_back() {
+    let mut server = Server::start();
+    let (former, _runs) = every(long_lease(&server.url(), "report"));
+    wait_until(|| field(&server, &former, "run") != Reply::Nil);
+    former.stop().expect("it releases");
+    expect_listeners(&mut server.admin(), former.key(), 0);
+    server.command(&["HDEL", &term_of(former.key()), "next_due"]);
+    let (next, runs) = every(long_lease(&server.url(), "report"));
+    wait_for_next_due(&server, &next);
+
+    flush(&mut server);
+    renews_now(&mut server.admin(), &next);
+    wait_for_next_due(&server, &next);
+    assert!(runs.is_empty() && field(&server, &next, "runs") == Reply::Nil);
+}
