@@ -40,6 +40,7 @@ logins       7  `every` and tasks while tokens expire, with and without `valid_f
 lockouts     8  a leader that cannot connect for its job makes way, but only for a standby that can
 fenced       4  fences in Redis, Postgres and (but for --short) PgBouncer, MariaDB and SQLite, through kills, hangs and failovers; needs apt
 relay       10  three relays of the guide keep their checkpoint through stops, kills, pauses, restarts of Redis and failovers
+outages      9  three relays with default options through 200 outages of Redis, beside the last release; needs the git history
 recipes      2  recipes of the guide with Postgres, ureq and tiny_http, and a program that exits in `on_demote`; needs apt
 old-locks    3  rolling deploys from redis-py and (but for --short) rslock, and back; installs both
 prefix       1  the server tests of the election again, under a lease prefix and its ACL
@@ -136,6 +137,13 @@ run() {
             export CRON_RELEASE
         fi
         soak cron::
+        ;;
+    outages)
+        if ((!short)); then
+            OUTAGES_RELEASE=$(tests/scripts/build_against_release.sh "$release" tests/soak/outages/instance.rs)
+            export OUTAGES_RELEASE
+        fi
+        soak outages:: --skip tasks::
         ;;
     debian-cron)
         [ -e /usr/share/zoneinfo/Asia/Kathmandu ] || tests/scripts/install_packages.sh tzdata

@@ -13,6 +13,7 @@ mod lockouts;
 mod logins;
 mod monitoring;
 mod old_locks;
+mod outages;
 mod problems;
 mod relay;
 mod run_command;

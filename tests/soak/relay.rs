@@ -18,7 +18,7 @@ use harness::electors::MS;
 use harness::sentinels::MASTER;
 use harness::{CAP, Process, Reply, Sentinels, eventually, rounds, test_command, wait_until};
 use rustix::process::Signal;
-use taskrunner::election::{Elector, RenewErrorPolicy};
+use taskrunner::election::Elector;
 
 const TEST: &str = "relay::no_record_is_missing_and_a_graceful_handover_repeats_none";
 /// Makes a process of this test an instance.
@@ -58,7 +58,7 @@ fn run_instance(url: &str) {
     let (signal, signals) = mpsc::channel();
     ctrlc::set_handler(move || _ = signal.send(())).expect("the only handler");
     let builder = Elector::builder(url, "relay").ttl(Duration::from_secs(2)).wait(200 * MS);
-    let builder = builder.renew_error(RenewErrorPolicy::Retry).grace_period(CAP).lead(|leadership| {
+    let builder = builder.grace_period(CAP).lead(|leadership| {
         let mut output = File::options().append(true).open("sent")?;
         program::relay(&leadership, BufReader::new(File::open("events.log")?), |offset, line| {
             assert_eq!(line, record_at(offset).as_bytes());
@@ -148,8 +148,6 @@ fn no_record_is_missing_and_a_graceful_handover_repeats_none() {
         let Some(next) = sent.iter().find(|it| it.token > before.token) else { continue };
         match fault {
             Fault::Stop => assert_eq!(next.offset, last_own.offset + RECORD, "a graceful handover"),
-            // The primary returns empty, so the checkpoint is lost if the term ends before it is put back.
-            Fault::RestartRedis => {}
             _ => assert!(
                 next.offset >= before.offset,
                 "{fault:?} has lost a checkpoint: {before:?}, then {next:?}"
