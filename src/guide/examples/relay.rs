@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Seek, SeekFrom, Write};
 use std::{sync::mpsc, time::Duration};
-use taskrunner::election::{Elector, Leadership, RenewErrorPolicy, WorkResult};
+use taskrunner::election::{Elector, Leadership, WorkResult};
 
 pub(crate) fn relay(
     leadership: &Leadership,
@@ -47,7 +47,6 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     fs::create_dir_all("outbox")?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "relay")
-        .renew_error(RenewErrorPolicy::Retry)
         .lead(|leadership| {
             let log = BufReader::new(File::open("events.log")?);
             relay(&leadership, log, |offset, line| deliver(leadership.token(), offset, line))
