@@ -541,10 +541,13 @@ fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
             Finding::good("persistence", "the append-only file has not been written: do not restart yet")
         }
         "1" => Finding::good("persistence", "the append-only file keeps the lease in a restart"),
-        _ if is_strict => Finding::good("persistence", "strict mode prevents two leaders after a restart"),
+        _ if is_strict => Finding::good(
+            "persistence",
+            "strict mode prevents two leaders after a restart, which can still lose a checkpoint that no running instance knows",
+        ),
         _ => {
-            let text =
-                "a restart can lose the group's record, such as its last run: the append-only file is off";
+            let text = "a restart can lose the group's record, such as its last run, and a checkpoint that no running \
+                instance knows: the append-only file is off";
             Finding::problem("persistence", text, PERSISTENCE_ADVICE)
         }
     };

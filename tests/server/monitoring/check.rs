@@ -179,7 +179,7 @@ found no problem for the lease of group example
     server.command(&["CONFIG", "SET", "appendonly", "no"]);
     let endangered = "\
 found 1 problem for the lease of group example
-  persistence  a restart can lose the group's record, such as its last run: the append-only file is off
+  persistence  a restart can lose the group's record, such as its last run, and a checkpoint that no running instance knows: the append-only file is off
                -> on each running server, run `CONFIG SET appendonly yes`; wait until `INFO persistence` shows \
 aof_enabled:1, aof_rewrite_in_progress:0, aof_rewrite_scheduled:0 and aof_last_bgrewrite_status:ok; only then set \
 appendonly to yes in its configuration (if you do that first, Redis restarts without its data)
