@@ -137,7 +137,9 @@ impl Connector {
         deadline: &Deadline,
     ) -> Result<Connected, CallError> {
         match (node, self.endpoint.topology.clone()) {
-            (Some(node), _) => self.connect_to(node, NODE_PARTS, deadline),
+            (Some(node), _) => {
+                self.connect_to(node, NODE_PARTS, deadline).map_err(CallError::at_named_primary)
+            }
             (None, Topology::Server) => self.connect_to(&self.endpoint.server.address, 1, deadline),
             (None, Topology::Cluster(map)) => self.connect_to_any(&map, deadline),
             (None, Topology::Sentinel(sentinels)) => self.connect_by_sentinels(&sentinels, deadline),

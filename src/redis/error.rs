@@ -122,6 +122,15 @@ impl CallError {
         Self { message: self.message.trim_end_matches(NO_SERVER).into(), ..self }
     }
 
+    /// Replaces that hint for a server that Sentinels or a cluster have named, whose address is not the user's mistake.
+    pub(super) fn at_named_primary(self) -> Self {
+        let Some(refusal) = self.message.strip_suffix(NO_SERVER) else { return self };
+        Self {
+            message: format!("{refusal}; that primary may be down, and a failover under way").into(),
+            ..self
+        }
+    }
+
     /// Notes the key of a call to a cluster, if the call has not reached that key's node.
     pub(super) fn about_cluster_key(self, key: &str) -> Self {
         let unreachable_key = (self.outcome == Outcome::NotSent).then(|| key.into());

@@ -65,7 +65,7 @@ impl Connector {
                         }
                         Err(error) => {
                             search.failed(server);
-                            server_error = more_useful(server_error, error);
+                            server_error = more_useful(server_error, error.at_named_primary());
                         }
                     }
                 }
