@@ -11,6 +11,9 @@ pub(crate) mod groups;
 pub(crate) mod job_state;
 #[cfg(feature = "runner")]
 mod monitoring;
+mod outage;
+#[cfg(feature = "runner")]
+mod parked;
 mod roster;
 #[cfg(feature = "runner")]
 mod run_text;
@@ -23,8 +26,6 @@ pub(crate) mod value;
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 pub(crate) use failed_runs::FailedRuns;
 pub use groups::{group_status, groups, history};
-#[cfg(feature = "cli")]
-pub(crate) use monitoring::shard_checkpoints;
 pub use snapshot::{GroupStatus, History};
 pub use standby::Standby;
 #[cfg(feature = "runner")]
@@ -33,10 +34,17 @@ pub(crate) use {
     groups::GroupKeyList,
     monitoring::{
         forget_records, has_shards, job_histories, job_statuses, machine_seen, read_roster, recent_history,
-        shard_streaks,
+        shard_streaks, try_read_roster,
     },
+    outage::ParkingReason,
+    parked::ShardOutages,
     roster::Roster,
     run_text::are_agents,
     standby::standby_metrics,
     streak::FailedTerms,
+};
+#[cfg(feature = "cli")]
+pub(crate) use {
+    monitoring::shard_checkpoints,
+    parked::{add_parked_shards, end_parking},
 };

@@ -9,6 +9,7 @@ mod crontabs;
 mod elections;
 mod fences;
 mod jobs;
+mod outages;
 mod overruns;
 mod server;
 mod services;
@@ -20,7 +21,7 @@ mod unused;
 
 use std::time::Duration;
 
-use super::snapshot::Snapshot;
+use super::snapshot::{GroupSnapshot, Snapshot};
 use crate::base::text::{counted, number, with_prefix_flag};
 use crate::election::GroupKind;
 use crate::runner::diagnosis::outcomes::Check;
@@ -51,6 +52,11 @@ impl Snapshot {
     }
 
     /// The [problems](crate::guide::problems) of the server and the groups, the critical ones first. It does no I/O.
+    ///
+    /// # After an outage
+    ///
+    /// Missing instances are not reported until 10 s after Redis is back, and a missing leader not until 10 s after the
+    /// lease's parking has ended, except in strict mode. A parking with more than two minutes left is a problem itself.
     ///
     /// # Scheduled jobs
     ///
@@ -157,11 +163,11 @@ impl Snapshot {
         for group in &self.groups {
             let (name, leader) = (group.name(), group.status.lease.leader.as_ref());
             let check = Check { now: group.status.now, stuck_after: self.stuck_after };
-            let own = match (&group.error, &group.shards) {
+            let mut own = match (&group.error, &group.shards) {
                 (Some(error), _) => vec![unreadable(&format!("Group {name}"), error)],
                 // Its status says this much.
                 _ if group.is_skipped => {
-                    let found = jobs::failed(group, check).into_iter().chain(jobs::overdue(group));
+                    let found = jobs::failed(group, check).into_iter().chain(jobs::overdue(group, check));
                     found.map(|problem| jobs::allow_for_another_program(group, problem)).collect()
                 }
                 (None, Some(found)) => shards::problems(group, found, &self.groups, check),
@@ -174,11 +180,15 @@ impl Snapshot {
                 }
                 (None, None) => elections::problems(group, check),
             };
+            // A crontab reports the parking of its jobs once.
+            if !self.is_job_of_listed_crontab(group) {
+                own.extend(outages::long_parking(group, check));
+            }
             let own = own.into_iter().map(|problem| match refusal {
                 Some(refusal) if server::is_silence(group, &problem) => {
                     server::explain_silence(refusal, problem)
                 }
-                _ => self.suggest_forgetting(group, problem),
+                _ => self.suggest_forgetting(group, problem, check),
             });
             problems.extend(own.map(|problem| Problem {
                 group: Some(name.to_owned()),
@@ -194,6 +204,7 @@ impl Snapshot {
             for (queue, read) in &group.queues {
                 let found = of_queue((name, leader), (queue, read), self.stuck_after, is_full).into_iter();
                 let found = found.filter(|problem| !(is_deploy && problem.kind == ProblemKind::NoWorkers));
+                let found = found.filter(|problem| !outages::explains(group, problem, check));
                 let found = found.map(|problem| match problem.kind {
                     // An instance that stops leaves no record, but the end of its term.
                     ProblemKind::NoWorkers => {
@@ -211,6 +222,11 @@ impl Snapshot {
         }
         problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
         problems
+    }
+
+    /// False for a job that is checked on its own.
+    pub(crate) fn is_job_of_listed_crontab(&self, group: &GroupSnapshot) -> bool {
+        group.crontab_name().is_some() && self.groups.len() > 1
     }
 
     fn skipped_groups(&self) -> Option<Problem> {

@@ -41,6 +41,8 @@ pub struct Monitor {
     /// The result of the last slow scan, and when to scan again.
     scanned: Arc<Mutex<Option<(GroupKeyList, Instant)>>>,
     pub(super) unheld: Arc<Mutex<UnheldShards>>,
+    /// When a snapshot last found Redis unavailable. A server that has only hung shows no trace of that.
+    pub(super) unavailable_at: Arc<Mutex<Option<Instant>>>,
 }
 
 impl Monitor {
@@ -51,6 +53,7 @@ impl Monitor {
             server: ServerQueues::new(store.keeping_sessions()),
             scanned: Arc::default(),
             unheld: Arc::default(),
+            unavailable_at: Arc::default(),
         }
     }
 

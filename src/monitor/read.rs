@@ -13,8 +13,10 @@ use crate::base::{Instant, locked, named_thread};
 use crate::election::{self, GroupKind, Reason, RedisStore, inspect_shards};
 use crate::jobs::crontab::{CrontabRecord, read_crontab};
 use crate::records;
-use crate::records::{GroupStatus, History, RunOutcome, TermEnd, group_status, history};
-use crate::runner::diagnosis::outcomes::STUCK_AFTER;
+use crate::records::{
+    GroupStatus, History, Roster, RunOutcome, ShardOutages, TermEnd, group_status, history,
+};
+use crate::runner::diagnosis::outcomes::{HANDOVER, STUCK_AFTER};
 use crate::runner::model::{QueueSnapshots, relate_queues};
 use crate::runner::{Error, Inspector};
 
@@ -22,6 +24,8 @@ use crate::runner::{Error, Inspector};
 const READERS: usize = 4;
 /// No further group is read after this long, so that a page is ready before Prometheus's default timeout of 10 s.
 const SNAPSHOT_LIMIT: Duration = Duration::from_secs(5);
+/// The shards of a group share their server, so this many tell whether it has been away.
+const SAMPLED_SHARDS: usize = 50;
 
 impl Monitor {
     /// Reads every group and the server's settings, to find their [problems](Snapshot::problems). A group that cannot be
@@ -35,6 +39,37 @@ impl Monitor {
     ///
     /// Those of [`groups`](Self::groups).
     pub fn snapshot(&self) -> Result<Snapshot, election::Error> {
+        self.note_outage(self.read_all())
+    }
+
+    /// Like [`snapshot`](Self::snapshot), for one group, and without a scan of the database. A group that does not exist
+    /// has no leader, which is a problem.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`group_status`].
+    pub fn snapshot_of(&self, group: &str) -> Result<Snapshot, election::Error> {
+        self.note_outage(self.read_one(group))
+    }
+
+    /// Remembers that Redis is unavailable, or tells the snapshot's groups when it last was.
+    fn note_outage(&self, mut read: Result<Snapshot, election::Error>) -> Result<Snapshot, election::Error> {
+        let mut unavailable_at = locked(&self.unavailable_at);
+        match (&mut read, *unavailable_at) {
+            (Err(error), _) if error.kind() == election::ErrorKind::Transient => {
+                *unavailable_at = Some(Instant::now());
+            }
+            (Ok(snapshot), Some(at)) => {
+                for GroupSnapshot { status, .. } in &mut snapshot.groups {
+                    status.outage.ended_at = status.outage.ended_at.max(status.now.checked_sub(at.elapsed()));
+                }
+            }
+            _ => {}
+        }
+        read
+    }
+
+    fn read_all(&self) -> Result<Snapshot, election::Error> {
         let statuses = self.group_keys()?.read(self.store())?;
         let mut groups = Vec::from_iter(statuses.into_iter().map(GroupSnapshot::of));
         groups.retain(|group| !is_scratch_name(group.name()));
@@ -66,13 +101,7 @@ impl Monitor {
         Ok(with_server(self.store(), groups))
     }
 
-    /// Like [`snapshot`](Self::snapshot), for one group, and without a scan of the database. A group that does not exist
-    /// has no leader, which is a problem.
-    ///
-    /// # Errors
-    ///
-    /// Those of [`group_status`].
-    pub fn snapshot_of(&self, group: &str) -> Result<Snapshot, election::Error> {
+    fn read_one(&self, group: &str) -> Result<Snapshot, election::Error> {
         let mut status = group_status(self.store(), group)?;
         // A sharded group that has stopped cleanly is in no list, but the caller expects it to run.
         if !status.exists && records::read_roster(self.store(), &status.lease.key).is_some() {
@@ -94,9 +123,11 @@ impl Monitor {
         Ok(with_server(self.store(), groups))
     }
 
-    /// The shards of a crontab are jobs. Finds those that are held, or all if no machine is left.
+    /// The shards of a crontab are jobs. Finds those that are held, or all after an outage or if no machine is left.
     fn find_jobs(&self, sharded: &GroupSnapshot) -> Result<Vec<GroupSnapshot>, election::Error> {
-        let held = sharded.shards.iter().flat_map(|it| &it.shards).filter(|it| it.leader.is_some());
+        let is_after_outage = sharded.status.awaits_leader(HANDOVER);
+        let known = sharded.shards.iter().flat_map(|it| &it.shards);
+        let held = known.filter(|it| it.leader.is_some() || is_after_outage);
         let orphans = sharded.roster.iter().flat_map(|it| &it.shards);
         let names = Vec::from_iter(held.map(|shard| &shard.name).chain(orphans).map(String::as_str));
         let read = |names| records::job_statuses(self.store(), sharded.name(), names);
@@ -158,7 +189,19 @@ impl Monitor {
             group.rejected_shards = streaks.rejected;
             group.overrun_shards = streaks.overrun;
             if found.members.is_empty() {
-                group.roster = records::read_roster(self.store(), &group.status.lease.key);
+                group.roster = records::try_read_roster(self.store(), name)?;
+            }
+            let outages = match &group.roster {
+                Some(Roster { shards, .. }) => {
+                    ShardOutages::read(self.store(), name, &shards[..shards.len().min(SAMPLED_SHARDS)])?
+                }
+                None => ShardOutages::of_unheld(self.store(), name, &found)?,
+            };
+            outages.add_to(&mut group.status);
+            if found.members.is_empty() {
+                // Nobody waits for these shards, and only some were read.
+                group.status.parking = None;
+                group.status.outage.parked_until = None;
             }
             group.crontab = read_crontab(self.store(), &group.status.lease.key);
             if found.members.len() > 1 {

@@ -7,6 +7,7 @@ use crate::checks::Finding;
 use crate::election::{self, ShardsInspection};
 use crate::jobs::crontab::CrontabRecord;
 use crate::records::{FailedTerms, GroupStatus, Roster, RunOutcome, RunRecord, TermRecord};
+use crate::runner::diagnosis::outcomes::Check;
 use crate::runner::{Error, QueueSnapshot};
 
 /// The state of a server and its groups, from a [`Monitor`](crate::runner::Monitor::snapshot) or an
@@ -110,14 +111,26 @@ impl GroupSnapshot {
     }
 
     /// What its users call one of its shards.
-    pub(super) fn shard_noun(&self) -> &'static str {
+    pub(crate) fn shard_noun(&self) -> &'static str {
         if self.is_crontab() { "job" } else { "shard" }
+    }
+
+    /// Whether it has shards without a holder, and all of them are parked.
+    pub(crate) fn are_unheld_shards_parked(&self) -> bool {
+        let shards = self.shards.iter().flat_map(|found| &found.shards);
+        let mut unheld = shards.filter(|shard| shard.leader.is_none()).peekable();
+        unheld.peek().is_some() && unheld.all(|shard| shard.remaining.is_some())
     }
 
     /// Whether its last leader has left so recently that the next one may be about to start.
     pub(super) fn is_between_leaders(&self, allowed: Duration) -> bool {
         let vacant_for = self.left_at().and_then(|at| self.status.now.duration_since(at).ok());
         vacant_for.is_some_and(|time| time < allowed)
+    }
+
+    /// Whether it is a crontab's job without a leader, and a machine that has it was just heard of.
+    pub(super) fn has_machine(&self, check: Check) -> bool {
+        self.machine_seen.is_some_and(|at| check.age(at) < check.handover())
     }
 
     /// When its last leader left, if nobody has followed.

@@ -3,9 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use super::snapshot::Snapshot;
+use super::snapshot::{GroupSnapshot, Snapshot};
 use crate::records::RunOutcome;
+use crate::runner::diagnosis::outcomes::HANDOVER;
 use crate::runner::{Problem, ProblemKind};
+
+impl GroupSnapshot {
+    /// Says in a clause why nobody leads the group or holds some of its shards, if Redis is the cause.
+    pub(crate) fn why_waiting(&self) -> Option<String> {
+        if let Some(parking) = self.status.parking {
+            return Some(parking.describe(self.shard_noun()));
+        }
+        let is_covered = self.shards.as_ref().is_some_and(|found| {
+            !found.members.is_empty() && found.shards.iter().all(|shard| shard.leader.is_some())
+        });
+        let text = "Redis has just restarted, failed over or been unavailable, and instances may still be reconnecting";
+        (self.status.awaits_leader(HANDOVER) && !is_covered).then(|| text.to_owned())
+    }
+}
 
 impl Snapshot {
     /// Returns a test for whether a job's problem only repeats that its crontab has no machines. People need to read that once.

@@ -44,7 +44,7 @@ pub struct TermFailure {
 pub enum TermEnd {
     /// The leader gave the lease up for this reason. If its job kept running, it let the lease expire.
     Released(Reason),
-    /// The lease expired or was deleted. The leader crashed, hung or could not reach the store.
+    /// The lease expired or was deleted. The leader crashed, hung or could not reach the store, or the store was down.
     Abandoned,
     /// The instance won the lease and released it without leading, for example because it was stopping.
     Unused,
@@ -134,7 +134,9 @@ impl fmt::Display for TermEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Released(reason) => reason.fmt(f),
-            Self::Abandoned => f.write_str("not released: the leader crashed, hung or was cut off"),
+            Self::Abandoned => {
+                f.write_str("not released: Redis was unavailable, or the leader crashed or hung")
+            }
             Self::Unused => f.write_str("released without leading"),
             Self::Unknown => f.write_str("unknown: the leader ran another version"),
         }

@@ -94,6 +94,15 @@ fields! { of_group:
     DISAGREEMENT: (SystemTime, (SystemTime, String)) = "disagreement",
 }
 
+// The election's scripts write these, in ms. They outlast `forget`, so they are no sign that a group exists.
+fields! { of_loss:
+    UNTIL: u64 = "until",
+    LOST_AT: u64 = "lost_at",
+    TTL: u64 = "ttl",
+    /// Only strict mode sets it.
+    LONGEST_TTL: u64 = "longest",
+}
+
 fields! { of_crontab:
     /// The time of the last request to any job.
     REQUESTED: SystemTime = "requested",
@@ -138,7 +147,7 @@ pub(crate) fn output(number: u64) -> Field<Output> {
 
 /// A group's fields and its standbys.
 pub(crate) fn of_status() -> Vec<String> {
-    of_group().into_iter().chain(slot_fields().flatten()).collect()
+    of_group().into_iter().chain(of_loss()).chain(slot_fields().flatten()).collect()
 }
 
 /// The same, and its recent terms and runs.

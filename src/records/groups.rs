@@ -1,5 +1,6 @@
 //! Reads the records of one group or of all groups.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -15,6 +16,8 @@ use crate::redis::{CallError, ErrorCode};
 
 /// How many records are in memory at once. A record takes several times as much as the status that is made from it.
 const GROUPS_AT_ONCE: usize = 500;
+/// How long a crontab's job stays listed while it is between two holders.
+const HANDOVER: Duration = Duration::from_secs(30);
 
 /// Reads a group's leader, standbys, last run, last success and next due time. It writes nothing, and each of its at
 /// most six requests times out after 2 s. A job of a crontab has the group `GROUP/JOB`, with its present or a
@@ -133,12 +136,21 @@ impl GroupKeyList {
             // If these cannot be read, the group is listed as unreadable.
             let roster = Roster::read(&mut *session, lease).unwrap_or_default();
             let members = session.read_hashes(&[keys::membership(lease)], &[fields::NAME.name.into()]);
-            let has_members = members.is_ok_and(|members| members.iter().any(RawRecord::exists));
+            let has_members = members.as_ref().is_ok_and(|members| members.iter().any(RawRecord::exists));
             let orphans = orphaned_jobs(&mut *session, lease).unwrap_or_default();
-            // While a crontab has instances, they hold all the jobs of their files.
+            let known = LazyCell::new(|| {
+                let name = members.iter().flatten().find_map(|record| record.get(fields::NAME))?;
+                standbys_by_lease(store, &name).ok()
+            });
+            let awaits_holder = |job: &GroupStatus| {
+                job.awaits_leader(HANDOVER)
+                    && known.as_ref().is_some_and(|it| it.contains_key(&job.lease.key))
+            };
+            // While a crontab has instances, they hold all the jobs of their files that Redis lets them win.
             let is_removed = |job: &GroupStatus| match has_members {
                 true => {
                     !has_just_failed(job)
+                        && !awaits_holder(job)
                         && !job.label().rsplit_once('/').is_some_and(|it| orphans.contains(it.1))
                 }
                 false => roster.as_ref().zip(job.name.as_ref()).is_some_and(|(it, name)| !it.has_job(name)),
@@ -249,7 +261,6 @@ fn orphaned_jobs(session: &mut dyn RecordSession, lease: &str) -> Option<BTreeSe
 
 /// A machine gives up a job that has failed, so for a moment nobody holds it.
 fn has_just_failed(job: &GroupStatus) -> bool {
-    const HANDOVER: Duration = Duration::from_secs(30);
     job.last_run
         .as_ref()
         .is_some_and(|run| run.has_failed() && run.ended_at.is_some_and(|end| job.now < end + HANDOVER))
@@ -302,7 +313,9 @@ fn read_job(
 ) -> Option<(String, RawRecord)> {
     let lease = |name: &str| crontab.shard(name).lease().to_owned();
     let has_job = |record: &RawRecord| record.schedule().is_some();
-    let own: RawRecord = session.read_one(&lease(name), fields, false).ok().filter(RawRecord::exists)?;
+    // On a new server, a job is parked before any leader has recorded it.
+    let is_parked = |record: &RawRecord| record.parking().is_some();
+    let own = session.read_one(&lease(name), fields, false).ok().filter(|it| it.exists() || is_parked(it))?;
     if !has_job(&own)
         && let Some(names) = names_of_job(session, crontab, name)
     {
@@ -317,7 +330,7 @@ fn read_job(
             }
         }
     }
-    own.text(fields::SCHEDULE).is_some().then(|| (lease(name), own))
+    (own.text(fields::SCHEDULE).is_some() || is_parked(&own)).then(|| (lease(name), own))
 }
 
 /// The present and former names of a job. `None` if the catalog lacks this name, or cannot be read.

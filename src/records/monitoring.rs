@@ -13,7 +13,7 @@ use super::streak::FailedTerms;
 use crate::election::store::{LeaseStore, RedisStore, group_in};
 use crate::election::{Error, ShardInspection, instance_name, keys};
 use crate::lua::constants::RING_SIZE;
-use crate::redis::CallError;
+use crate::redis::{CallError, ErrorClass};
 
 /// How many shards one pipeline reads.
 const BATCH: usize = 500;
@@ -40,6 +40,12 @@ impl GroupStatus {
     /// Whether another program holds the lease with an expiry, as after a rollback.
     pub(crate) fn is_led_by_another_program(&self) -> bool {
         self.has_foreign_holder() && !self.is_taken_for_good()
+    }
+
+    /// Whether the server shows no sign of the group. A lease can be parked before anything else is recorded.
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_unknown(&self) -> bool {
+        !self.exists && self.parking.is_none()
     }
 
     /// What to call the leader in a text.
@@ -136,6 +142,14 @@ pub(crate) fn has_shards(store: &impl LeaseStore, group: &str) -> bool {
 /// `None` also if it cannot be read.
 pub(crate) fn read_roster(store: &impl LeaseStore, lease: &str) -> Option<Roster> {
     Roster::read(&mut *lend_records(store).ok()?, lease).ok()?
+}
+
+/// Like [`read_roster`], but fails if Redis is unavailable.
+pub(crate) fn try_read_roster(store: &impl LeaseStore, group: &str) -> Result<Option<Roster>, Error> {
+    match Roster::read(&mut *lend_records(store)?, group_in(store, group)?.lease()) {
+        Err(error) if error.class() == ErrorClass::Permanent => Ok(None),
+        read => read.map_err(|error| Error::reading("list the shards of", group, error)),
+    }
 }
 
 /// When a machine that has this job in its crontab was last heard of. `None` for any other group.

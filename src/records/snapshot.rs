@@ -6,6 +6,7 @@ use super::checkpoint::SavedCheckpoint;
 use super::entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 use super::fields::{self, Output};
 use super::job_state::JobState;
+use super::outage::{Outage, Parking};
 use super::standby::{Standby, live_standbys, standby_metrics};
 use super::store::RawRecord;
 use super::streak::FailedTerms;
@@ -32,6 +33,9 @@ pub struct GroupStatus {
     pub now: SystemTime,
     /// The lease and its holder.
     pub lease: Inspection,
+    /// For a sharded group, these two are known only once its shards have been read.
+    pub(crate) parking: Option<Parking>,
+    pub(crate) outage: Outage,
     /// When the current term began. `None` if nobody leads, or a Go instance does.
     pub leader_since: Option<SystemTime>,
     /// The latest term whose job failed or hung. It stays after another instance has taken over.
@@ -129,6 +133,19 @@ impl GroupStatus {
             && self.lease.leader.as_ref().is_some_and(|it| it.token == Some(run.token))
     }
 
+    /// Whether Redis is back for less than `allowed`, so that live instances may not have reached it yet.
+    pub(crate) fn awaits_instances(&self, allowed: Duration) -> bool {
+        self.outage.ended_at.is_some_and(|end| self.now < end + allowed)
+    }
+
+    /// Whether Redis explains that nobody leads: live instances have had less than `allowed` to win since an outage
+    /// or a parking has ended.
+    pub(crate) fn awaits_leader(&self, allowed: Duration) -> bool {
+        let was_parked = self.outage.parked_until.is_some_and(|end| self.now < end + allowed);
+        self.lease.leader.is_none()
+            && (self.parking.is_some() || was_parked || self.awaits_instances(allowed))
+    }
+
     /// Its name, or else its lease key.
     pub(crate) fn label(&self) -> &str {
         self.name.as_ref().unwrap_or(&self.lease.key)
@@ -175,6 +192,8 @@ impl RawRecord {
             exists: self.exists(),
             now: self.now(),
             lease: Inspection { key: key.to_owned(), leader, remaining: self.remaining },
+            parking: self.parking(),
+            outage: self.outage(),
             leader_since,
             failed_terms: self.get(fields::STREAK).map(|terms| FailedTerms { leader_since, ..terms }),
             overrun_since: self.overrun_of(token),
@@ -206,9 +225,12 @@ impl RawRecord {
         self.fields.extend([fields::NAME.set(name), fields::KIND.set(GroupKind::Shards.to_string())]);
     }
 
-    /// A group that was forgotten has only its token, and strict mode notes its replicas before anybody has led.
+    /// A group that was forgotten has only its token and what parks its lease, and strict mode notes its replicas before anybody has led.
     pub(crate) fn exists(&self) -> bool {
-        let is_record = |name: &String| *name != fields::TOKEN.name && *name != fields::REPLICAS.name;
+        let of_loss = fields::of_loss();
+        let is_record = |name: &String| {
+            *name != fields::TOKEN.name && *name != fields::REPLICAS.name && !of_loss.contains(name)
+        };
         self.holder.is_some() || self.fields.keys().any(is_record)
     }
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use super::groups::report_no_groups;
+use super::groups::{report_no_groups, report_wait};
 use super::shards::is_covered;
 use crate::base::text::{counted, span};
 use crate::base::{Instant, escape_controls, unix_us};
@@ -29,6 +29,9 @@ pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
     if snapshot.groups.is_empty() && matches!(options.format, Format::Text) {
         report_no_groups(options.server.lease_prefix.as_deref());
     }
+    if matches!(options.format, Format::Text) {
+        report_waits(&snapshot, &problems);
+    }
     let lines = match options.format {
         Format::Json => problems.iter().map(|problem| json(problem).end()).collect(),
         Format::Text if problems.is_empty() => {
@@ -51,6 +54,17 @@ pub(crate) fn run(options: &ProblemsOptions) -> Result<(), CliError> {
         print_all(&lines)?;
     }
     if problems.is_empty() { Ok(()) } else { Err(CliError::Status(FOUND)) }
+}
+
+/// Explains the groups that have no leader and yet no problem, because they are waiting out an outage.
+fn report_waits(snapshot: &Snapshot, problems: &[Problem]) {
+    for group in snapshot.groups.iter().filter(|group| !snapshot.is_job_of_listed_crontab(group)) {
+        if let Some(why) = group.why_waiting()
+            && problems.iter().all(|problem| problem.group != group.status.name)
+        {
+            report_wait(group.name(), &why);
+        }
+    }
 }
 
 fn is_ignored(problem: &Problem, snapshot: &Snapshot, options: &ProblemsOptions) -> bool {
@@ -86,8 +100,9 @@ fn read(monitor: &Monitor, options: &ProblemsOptions) -> Result<Snapshot, Error>
     }
 }
 
+/// Parked shards do not count, since they are not between two holders.
 fn has_unheld_shard(group: &GroupSnapshot) -> bool {
-    group.shards.as_ref().is_some_and(|found| !is_covered(found))
+    group.shards.as_ref().is_some_and(|found| !is_covered(found)) && !group.are_unheld_shards_parked()
 }
 
 pub(crate) fn json(problem: &Problem) -> JsonObject {

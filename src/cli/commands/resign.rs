@@ -4,13 +4,14 @@ use std::thread;
 use std::time::Duration;
 
 use super::status::report_if_missing;
-use crate::base::text::{shell_option, span, with_prefix_flag};
+use crate::base::text::{counted, shell_option, span, with_prefix_flag};
 use crate::base::{Instant, escape_controls};
 use crate::cli::args::ResignOptions;
 use crate::cli::output::{CliError, print, usage};
 use crate::election::{Error, GroupKind, Inspection, inspect, instance_name, keys, resign, resign_to};
 use crate::jobs::RunLog;
-use crate::records::{GroupStatus, group_status};
+use crate::records::{GroupStatus, end_parking, group_status};
+use crate::runner::diagnosis::action::GroupAction;
 
 /// How long the leader's work may take to stop, by default.
 const STOP_LIMIT: Duration = Duration::from_secs(90);
@@ -21,6 +22,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
     let (group, store) = (options.target.group.as_str(), options.target.store()?);
     let say = |text: &str| print(escape_controls(text));
+    if options.end_parking {
+        return match end_parking(&store, group)? {
+            0 => {
+                report_if_missing(&store, group);
+                say(&format!("no lease of group {group:?} is parked"))
+            }
+            freed => say(&format!("ended the parking of {}", counted(freed, "lease"))),
+        };
+    }
+
     let mut successor = None;
     if let Some(name) = &options.to {
         let status = group_status(&store, group)?;
@@ -44,6 +55,11 @@ pub(crate) fn run(options: &ResignOptions) -> Result<(), CliError> {
     let Some(asked) = asked else {
         report_if_missing(&store, group);
         let mut message = format!("nobody leads group {group:?}");
+        if let Some(parking) = status.as_ref().and_then(|status| status.parking) {
+            let end = with_prefix_flag(&GroupAction::EndParking.command(group), store.lease_prefix());
+            message +=
+                &format!(": {}; if you know that none is, `{end}` ends the wait", parking.describe("shard"));
+        }
         if status.is_some_and(|status| status.kind == Some(GroupKind::Shards)) {
             message += " as a whole, since it has shards; name a job of a crontab as GROUP/JOB";
         }

@@ -2,11 +2,13 @@
 
 use serde_json::{Value, json};
 
+use super::groups::report_wait;
 use super::status::report_if_missing;
 use crate::base::{escape_controls, millis};
 use crate::cli::args::ShardsOptions;
 use crate::cli::output::{CliError, Format, JsonObject, print};
 use crate::election::{ShardsInspection, inspect_shards};
+use crate::records::ShardOutages;
 
 /// The exit status of `--check`.
 const UNHEALTHY: u8 = 3;
@@ -18,9 +20,15 @@ pub(crate) fn run(options: &ShardsOptions) -> Result<(), CliError> {
     if found.members.is_empty() && matches!(options.format, Format::Text) {
         report_if_missing(&store, group);
     }
+    let outages = ShardOutages::of_unheld(&store, group, &found)?;
     match options.format {
-        Format::Json => print(as_json(group, &found))?,
-        Format::Text => as_text(group, &found).into_iter().try_for_each(print)?,
+        Format::Json => print(as_json(group, &found, &outages))?,
+        Format::Text => {
+            as_text(group, &found).into_iter().try_for_each(print)?;
+            if let Some(parking) = outages.parking() {
+                report_wait(group, &parking.describe("shard"));
+            }
+        }
     }
     let is_healthy = is_covered(&found) && !found.members.iter().any(|member| member.is_failing);
     if options.check && !is_healthy { Err(CliError::Status(UNHEALTHY)) } else { Ok(()) }
@@ -31,7 +39,7 @@ pub(crate) fn is_covered(found: &ShardsInspection) -> bool {
     found.members.iter().any(|it| it.is_candidate) && found.shards.iter().all(|it| it.leader.is_some())
 }
 
-fn as_json(group: &str, found: &ShardsInspection) -> String {
+fn as_json(group: &str, found: &ShardsInspection, outages: &ShardOutages) -> String {
     let members = found
         .members
         .iter()
@@ -45,6 +53,7 @@ fn as_json(group: &str, found: &ShardsInspection) -> String {
             "token": leader.and_then(|it| it.token),
             "metadata": leader.and_then(|it| it.metadata.as_ref()),
             "remaining_ms": shard.remaining.map(millis),
+            "parked_reason": outages.parked.get(&shard.name).map(|it| it.reason.as_str()),
         })
     });
     JsonObject::new("group", group)

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use super::run::describe_backoff;
 use crate::base::millis;
-use crate::base::text::{prefix_hint, shell_option, span, with_prefix_flag};
+use crate::base::text::{counted, prefix_hint, shell_option, span, with_prefix_flag};
 use crate::cli::args::StatusOptions;
 use crate::cli::output::crontab::{CrontabView, machine_state};
 use crate::cli::output::group_status::{
@@ -13,7 +13,9 @@ use crate::cli::output::group_status::{
 use crate::cli::output::{CliError, Format, Layout, print_all, report};
 use crate::election::{GroupKind, RedisStore, inspect_shards, instance_name, keys};
 use crate::jobs::crontab::read_crontab;
-use crate::records::{GroupStatus, RunOutcome, Standby, group_status, read_roster, shard_checkpoints};
+use crate::records::{
+    GroupStatus, RunOutcome, Standby, add_parked_shards, group_status, read_roster, shard_checkpoints,
+};
 use crate::runner::Monitor;
 
 const CHECK_FAILED: u8 = 3;
@@ -24,7 +26,8 @@ const UNCOUNTED: &str = "Go instances cannot be counted";
 pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
     let group = options.target.group.as_str();
     let store = options.target.store()?;
-    let status = group_status(&store, group)?;
+    let mut status = group_status(&store, group)?;
+    add_parked_shards(&store, &mut status);
     let lines = match options.format {
         Format::Json => vec![status_json(&status)],
         // A check is a probe, which must not read every job.
@@ -133,26 +136,25 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
     let past = |time| format!("{} ({} ago)", timestamp(time), span(time, *now));
     let remaining_ms = lease.remaining.map(millis);
     let has_jobs = crontab.is_some() || status.kind == Some(GroupKind::Shards) && is_crontab(store, status);
+    let part = if has_jobs { "job" } else { "shard" };
     let mut fields = vec![("group", status.label().to_owned()), ("key", key_text(&lease.key))];
     match &lease.leader {
         None if crontab.is_some_and(|it| !it.machines.is_empty()) => {
             fields.push(("holder", "one for each job; see below".to_owned()));
         }
         None if crontab.is_none() && status.kind == Some(GroupKind::Shards) => {
-            let part = if has_jobs { "job" } else { "shard" };
             fields.push(("holder", format!("each {part} has its own lease")));
         }
-        None => {
-            fields.push(("holder", "nobody".to_owned()));
-            let explain =
-                |ms| format!("{ms} ms, because Redis may have lost a lease whose holder still leads");
-            fields.extend(remaining_ms.map(|ms| ("parked", explain(ms))));
-        }
+        None => fields.push(("holder", "nobody".to_owned())),
         Some(leader) => fields.extend([
             ("holder", holder_text(status, &leader.id)),
             ("token", leader.token.map_or_else(|| "none".to_owned(), |token| token.to_string())),
             ("remaining", remaining_ms.map_or_else(|| "without expiry".to_owned(), |ms| format!("{ms} ms"))),
         ]),
+    }
+    if let Some(parking) = status.parking {
+        let shards = parking.shards.map(|count| counted(count, part) + ", ").unwrap_or_default();
+        fields.push(("parked", shards + &parking.time_and_reason()));
     }
     fields.extend(status.leader_since.map(|since| ("since", past(since))));
     fields.extend(lease.leader.as_ref().and_then(|leader| Some(("metadata", leader.metadata.clone()?))));
@@ -199,7 +201,7 @@ fn text(store: &RedisStore, status: &GroupStatus, crontab: Option<&CrontabView>)
             format!("this group has shards; {command} shows who holds them")
         };
         fields.push(("note", note));
-    } else if !status.exists && crontab.is_none() {
+    } else if status.is_unknown() && crontab.is_none() {
         fields.push(("note", why_missing(store, status)));
     }
     let mut lines = Layout::of_stdout().fields(NAME_WIDTH, &fields);
@@ -235,7 +237,7 @@ fn is_crontab(store: &RedisStore, status: &GroupStatus) -> bool {
 /// Says so if a command has found nothing because there is no such group.
 pub(super) fn report_if_missing(store: &RedisStore, group: &str) {
     if let Ok(status) = group_status(store, group)
-        && !status.exists
+        && status.is_unknown()
     {
         report(&why_missing(store, &status));
     }

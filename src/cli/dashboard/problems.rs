@@ -6,7 +6,7 @@ use super::link::Link;
 use super::source::Source;
 use super::text;
 use crate::runner::text::BEFORE_ERROR;
-use crate::runner::{Problem, ProblemKind, Severity, Snapshot};
+use crate::runner::{GroupSnapshot, Problem, ProblemKind, Severity, Snapshot};
 
 /// A colour with a meaning, most urgent first. It displays as a CSS class.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,6 +56,11 @@ pub(crate) fn rows(source: &Source, snapshot: &Snapshot) -> Vec<ProblemRow> {
         }
     };
     snapshot.problems().into_iter().map(row).collect()
+}
+
+/// Why the group has no leader for now, unless the problem of a long parking says so.
+pub(crate) fn wait(group: &GroupSnapshot) -> Option<String> {
+    group.why_waiting().filter(|_| group.status.parking.is_none_or(|parking| !parking.is_long()))
 }
 
 pub(crate) fn badge(problem: &Problem) -> (Tone, String) {

@@ -30,6 +30,8 @@ pub(crate) struct GroupRow<'a> {
     /// The number of standbys, unless the group is sharded, a job of a crontab, or unreadable.
     pub(crate) standbys: Option<String>,
     pub(crate) next_due: Option<String>,
+    /// Why it has no leader for now, unless its crontab says so.
+    pub(crate) wait: Option<String>,
     pub(crate) status: &'a GroupStatus,
 }
 
@@ -72,6 +74,8 @@ pub(crate) fn group_row<'a>(
         (Some(row), _) => (row.tone, &*row.label),
         (None, Some(row)) => (row.tone, "See queues"),
         _ if group.is_skipped => (Tone::Neutral, "Not checked"),
+        _ if status.parking.is_some() => (Tone::Active, "Parked"),
+        _ if group.why_waiting().is_some() => (Tone::Active, "Waiting"),
         _ if is_sharded || leader.is_some() => (Tone::Good, "OK"),
         _ => (Tone::Neutral, "Idle"),
     };
@@ -89,6 +93,7 @@ pub(crate) fn group_row<'a>(
         standbys: (!is_sharded && group.crontab_name().is_none() && status.error.is_none())
             .then(|| standby_count(status)),
         next_due: status.next_due.map(|due| until_due(due, status)),
+        wait: group.why_waiting().filter(|_| !snapshot.is_job_of_listed_crontab(group)),
         status,
     }
 }

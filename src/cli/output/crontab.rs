@@ -52,6 +52,7 @@ impl JobView {
         match &self.problem {
             Some(problem) => problem.severity.to_string(),
             None if self.is_held() => "ok".to_owned(),
+            None if self.status.parking.is_some() => "parked".to_owned(),
             None => "unheld".to_owned(),
         }
     }

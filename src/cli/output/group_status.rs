@@ -6,7 +6,7 @@ use std::time::SystemTime;
 use super::json::JsonObject;
 use super::time::utc_time;
 use crate::base::text::{counted, span};
-use crate::base::unix_us;
+use crate::base::{millis, unix_us};
 use crate::election::GroupKind;
 use crate::jobs::JobControl;
 use crate::records::{GroupStatus, RunOutcome, RunRecord, SavedCheckpoint, Standby, TermFailure};
@@ -36,6 +36,8 @@ pub(crate) fn status_json(status: &GroupStatus) -> String {
         .field("last_failure", status.last_failure.as_ref().map(failure_json))
         .field("checkpoint_bytes", status.checkpoint.map(|it| it.bytes))
         .field("checkpoint_saved_us", status.checkpoint.map(|it| unix_us(it.at)))
+        .field("parked_ms", status.parking.map(|it| millis(it.remaining)))
+        .field("parked_reason", status.parking.map(|it| it.reason.as_str()))
         .end()
 }
 

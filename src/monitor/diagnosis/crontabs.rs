@@ -96,7 +96,9 @@ fn missing_jobs(
     check: Check,
 ) -> Option<Problem> {
     let seen_at = crontab.machines.iter().filter(|it| crontab.is_newest(&it.file)).map(|it| it.seen_at).max();
-    if missing.is_empty() || seen_at.is_some_and(|at| check.age(at) < check.handover()) {
+    let may_return =
+        seen_at.max(group.status.outage.ended_at).is_some_and(|at| check.age(at) < check.handover());
+    if missing.is_empty() || may_return {
         return None;
     }
     let summary = format!("Group {} has no machine for {}", group.name(), counted(missing.len(), "job"));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::streaks::failing_terms;
-use super::{fences, jobs, overruns, services};
+use super::{fences, jobs, outages, overruns, services};
 use crate::base::text::{prefix_hint, relative, with_prefix_flag};
 use crate::election::model::NO_EXPIRY_ADVICE;
 use crate::election::{GroupKind, Reason, UNSTABLE_TERMS, instance_name};
@@ -27,9 +27,8 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
     }
     let failing = failing(group, check);
     // Instances pause after a failed term, and a crontab's jobs record no end of their terms.
-    let has_machine = group.machine_seen.is_some_and(|at| check.age(at) < check.handover());
-    let vacancy = leaderless(group).filter(|_| failing.is_none() && !has_machine);
-    let unattended = jobs::overdue(group).or(vacancy).filter(|_| !group.is_between_leaders(HANDOVER));
+    let vacancy = leaderless(group, check).filter(|_| failing.is_none() && !group.has_machine(check));
+    let unattended = jobs::overdue(group, check).or(vacancy).filter(|_| !group.is_between_leaders(HANDOVER));
     let of_work = jobs::failed(group, check)
         .or(failing)
         .or_else(|| unstable(group, check))
@@ -89,12 +88,13 @@ fn unstable(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         Some(failed) => {
             (problem.error(&commonest_error(&failed.errors)), "Fix the cause of the job's error.")
         }
-        None if group.status.kind == Some(GroupKind::Queue) => {
-            (problem, "Look for workers that crash, exit early, or are stopped before their tasks are done.")
-        }
+        None if group.status.kind == Some(GroupKind::Queue) => (
+            problem,
+            "Look for workers that crash, exit early, or are stopped before their tasks are done, and for outages of Redis.",
+        ),
         None => (
             problem,
-            "Look for instances that exit and are restarted; a program that is meant to be short should use once_per.",
+            "Look for instances that exit and are restarted, and for outages of Redis; a program that is meant to be short should use once_per.",
         ),
     };
     let advice = format!("{remedy} A term that lasts clears this. See who has led:");
@@ -119,7 +119,7 @@ fn works_in_bursts(group: &GroupSnapshot, check: Check) -> bool {
     ended.iter().all(is_clean) && queues().any(has_run_task) && !queues().any(has_older_task)
 }
 
-fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
+fn leaderless(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let (status, term) = (&group.status, group.last_term.as_ref());
     // A job that cron starts has no leader between its runs.
     let is_between_runs = status.kind == Some(GroupKind::Job)
@@ -128,9 +128,8 @@ fn leaderless(group: &GroupSnapshot) -> Option<Problem> {
     let is_idle = |queue: &QueueSnapshot| queue.unfinished() == 0 && !queue.details.has_active_schedule();
     let is_scaled_to_zero = status.kind == Some(GroupKind::Queue)
         && group.queues.values().all(|queue| queue.as_ref().is_ok_and(is_idle));
-    // Its leader may still be working, and it ends within a ttl of the last loss. In strict mode it can last.
-    let is_parked = status.lease.remaining.is_some() && !status.is_strict;
-    if status.lease.leader.is_some() || is_parked || is_between_runs || is_scaled_to_zero {
+    let is_explained = outages::explains_vacancy(group, check);
+    if status.lease.leader.is_some() || is_explained || is_between_runs || is_scaled_to_zero {
         return None;
     }
     let mut cause =

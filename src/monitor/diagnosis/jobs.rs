@@ -2,6 +2,7 @@
 
 use std::time::{Duration, SystemTime};
 
+use super::outages;
 use super::streaks::{failed_runs, may_be_chance};
 use crate::base::text::{relative, span};
 use crate::election::instance_name;
@@ -85,7 +86,13 @@ fn unexplained(group: &GroupSnapshot, outcome: &str) -> Problem {
 
 /// A command runs rarely, so its first failure is a problem already.
 pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
-    let (status, last) = (&group.status, group.status.last_run.as_ref()?);
+    let status = &group.status;
+    let mut last = status.last_run.clone()?;
+    // Its instance may be alive, and about to record the result or to run it again.
+    if last.outcome == RunOutcome::Abandoned && outages::explains_vacancy(group, check) {
+        last.outcome = RunOutcome::Interrupted;
+    }
+    let last = &last;
     let earlier =
         group.runs.iter().filter(|run| run.number < last.number && run.outcome != RunOutcome::Skipped);
     let runs = Vec::from_iter([last].into_iter().chain(earlier));
@@ -322,9 +329,12 @@ pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
     )
 }
 
-pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
+pub(super) fn overdue(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     let (status, due) = (&group.status, group.status.next_due?);
     if status.now.duration_since(due).ok()? < OVERDUE_AFTER || running(status).is_some() {
+        return None;
+    }
+    if outages::explains_vacancy(group, check) {
         return None;
     }
     let problem =
@@ -344,6 +354,9 @@ pub(super) fn overdue(group: &GroupSnapshot) -> Option<Problem> {
                 false => "Read that instance's log, or let another one take over:",
             })
             .command(GroupAction::Resign.command(group.name())),
+        None if status.parking.is_some() => problem
+            .cause(format!("Strict mode is holding its lease back. {success}"))
+            .advice("If that lasts, look for a replica that is missing or keeps restarting its sync."),
         None => problem.cause(format!("It has no leader to start it. {success}")).advice(
             match status.job.is_embedded() {
                 true => "Start its program on at least one machine.",

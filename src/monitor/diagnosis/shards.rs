@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::streaks::failing_terms;
 use super::{crontabs, fences, overruns};
-use crate::base::text::{counted, excerpt};
+use crate::base::text::{capitalized, counted, excerpt};
 use crate::election::{ShardsInspection, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
 use crate::runner::diagnosis::outcomes::{Check, HANDOVER};
@@ -31,7 +31,7 @@ pub(super) fn problems(
             .cause("The same shards run on other instances, so this one is offered them ever more rarely.")
             .advice("Read its log, and fix or stop it.")
     });
-    let unheld = if found.members.is_empty() { deserted(group, check) } else { unheld(group, found) };
+    let unheld = if found.members.is_empty() { deserted(group, check) } else { unheld(group, found, check) };
     failing_shards(group, check)
         .into_iter()
         .chain(fences::rejected_shards(group, check))
@@ -60,6 +60,10 @@ fn failing_shards(group: &GroupSnapshot, check: Check) -> Option<Problem> {
 }
 
 fn deserted(group: &GroupSnapshot, check: Check) -> Option<Problem> {
+    let was_stopped = group.roster.as_ref().is_some_and(|roster| roster.is_stopped);
+    if !was_stopped && group.status.awaits_instances(check.handover()) {
+        return None;
+    }
     let (since, cause) = match &group.roster {
         Some(roster) if check.age(roster.seen) < check.handover() => return None,
         Some(roster) => {
@@ -79,15 +83,18 @@ fn deserted(group: &GroupSnapshot, check: Check) -> Option<Problem> {
     Some(problem.since(since).cause(cause).advice("Start an instance."))
 }
 
-fn unheld(group: &GroupSnapshot, found: &ShardsInspection) -> Option<Problem> {
+fn unheld(group: &GroupSnapshot, found: &ShardsInspection, check: Check) -> Option<Problem> {
     let (name, since) = (group.name(), group.unheld_since?);
     let free =
         Vec::from_iter(found.shards.iter().filter(|it| it.leader.is_none()).map(|it| it.name.as_str()));
     let unheld_for = group.status.now.duration_since(since).ok()?;
-    let is_parked =
-        !free.is_empty() && found.shards.iter().all(|it| it.leader.is_some() || it.remaining.is_some());
+    let is_parked = group.are_unheld_shards_parked();
+    let parking = group.status.parking.filter(|_| is_parked);
+    let is_explained = is_parked || group.status.awaits_leader(check.handover());
     let (summary, cause) = match found.members.len() {
-        _ if unheld_for < HANDOVER || (is_parked && unheld_for < LONGEST_PARKING) => return None,
+        _ if unheld_for < HANDOVER || (is_explained && unheld_for < LONGEST_PARKING) => return None,
+        // That is a problem of its own.
+        _ if parking.is_some_and(|parking| parking.is_long()) => return None,
         _ if free.is_empty() => (
             format!("Group {name} has no candidates"),
             "All of its instances are drained or only route requests.".to_owned(),
@@ -106,6 +113,11 @@ fn unheld(group: &GroupSnapshot, found: &ShardsInspection) -> Option<Problem> {
         ),
     };
     let problem = Problem::critical(ProblemKind::UnheldShards, summary).since(since).cause(cause);
+    if let Some(parking) = parking {
+        let cause = format!("{} {}.", problem.cause, capitalized(parking.describe(group.shard_noun())));
+        let advice = "Wait. If the parking begins again, find out why Redis keeps losing data or replicas.";
+        return Some(problem.cause(cause).advice(advice));
+    }
     let failed =
         group.failed_shards.iter().find(|(name, terms)| free.contains(&name.as_str()) && terms.last >= since);
     Some(match (&group.crontab, failed) {

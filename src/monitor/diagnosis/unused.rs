@@ -6,6 +6,7 @@ use crate::base::between;
 use crate::base::text::{counted, number, relative, with_prefix_flag};
 use crate::monitor::snapshot::{GroupSnapshot, Snapshot};
 use crate::runner::diagnosis::action::GroupAction;
+use crate::runner::diagnosis::outcomes::Check;
 use crate::runner::{Problem, ProblemKind};
 
 /// An instance is in no list while it pauses after a failed term. This is twice the longest pause with the default `wait`.
@@ -20,16 +21,25 @@ impl Snapshot {
     /// Offers to forget a group in the advice of one of its own problems, if that would clear it.
     ///
     /// That is never the problem's command: a group that is gone for good looks like one that has crashed or whose deploy has failed.
-    pub(super) fn suggest_forgetting(&self, group: &GroupSnapshot, mut problem: Problem) -> Problem {
+    pub(super) fn suggest_forgetting(
+        &self,
+        group: &GroupSnapshot,
+        mut problem: Problem,
+        check: Check,
+    ) -> Problem {
         // A job that is checked on its own says nothing about the rest of its crontab.
-        let name: &str = group.crontab_name().filter(|_| self.groups.len() > 1).unwrap_or(group.name());
+        let name: &str =
+            group.crontab_name().filter(|_| self.is_job_of_listed_crontab(group)).unwrap_or(group.name());
         // Instances that pause after a failed term are not listed, and the other two have their own remedies.
         let is_leftover = !matches!(
             problem.kind,
             ProblemKind::Failing | ProblemKind::Paused | ProblemKind::LeftoverProcesses
         );
         let is_known = group.status.exists && !group.is_skipped;
-        if !(is_leftover && is_known && uses(group).is_empty() && self.uses_of(name).is_empty()) {
+        let may_be_live = group.status.awaits_leader(check.handover()) || group.has_machine(check);
+        if may_be_live
+            || !(is_leftover && is_known && uses(group).is_empty() && self.uses_of(name).is_empty())
+        {
             return problem;
         }
         let forget = with_prefix_flag(&GroupAction::Forget.command(name), group.status.lease_prefix());

@@ -89,5 +89,6 @@ fn read(state: &MemoryState, lease: &str) -> RawRecord {
     fields.extend(keys.checkpoint.as_ref().map(|it| (SAVED.name.into_owned(), it.summary())));
     let remaining = if let Answer::Held(lease) = keys.look_at_parking(now) { lease.remaining } else { None };
     let time = Some(unix_us(state.date(lease)));
-    RawRecord { time, holder: keys.lease.map(|lease| lease.holder.to_string()), remaining, fields }
+    let holder = keys.lease.map(|lease| lease.holder.to_string());
+    RawRecord { time, holder, remaining, changed_server: None, fields }
 }

@@ -7,7 +7,7 @@ use std::{io, mem, slice};
 
 use redis::{Cmd, FromRedisValue, ToRedisArgs, Value, cmd};
 
-use super::session::{LeaseScan, RawRecord, RecordSession};
+use super::session::{ChangedServer, LeaseScan, RawRecord, RecordSession};
 use crate::base::{Instant, PerProcess, log};
 use crate::election::Leadership;
 use crate::election::model::{holder_text, keys};
@@ -22,6 +22,8 @@ const WRITE: &str = lua!("records/store/scripts/write_record.lua");
 const WRITE_AS_HOLDER: &str = lua!("records/store/scripts/write_as_holder.lua");
 #[cfg(feature = "runner")]
 const FORGET: &str = lua!("records/store/scripts/forget.lua");
+#[cfg(feature = "cli")]
+const END_PARKING: &str = lua!("records/store/scripts/end_parking.lua");
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// A call that fails sooner than this was refused, and has not timed out.
@@ -222,6 +224,11 @@ impl RecordSession for RedisRecords {
         )
     }
 
+    #[cfg(feature = "cli")]
+    fn end_parking(&mut self, lease: &str) -> Result<bool, CallError> {
+        self.call_confirmed(lease, &script(END_PARKING, lease))
+    }
+
     #[cfg(feature = "runner")]
     fn routes(&mut self, lease: &str) -> Vec<String> {
         // The ACL may need more of the lease key than its prefix. A hash tag would put all routes on one node.
@@ -403,17 +410,22 @@ impl RedisRecords {
 
     /// The reply to a [`RecordQuery`] for these groups.
     fn parse_records(&self, reply: Reply, leases: &[String]) -> Result<Vec<RawRecord>, CallError> {
-        type GroupReply = (Option<Vec<u8>>, i64, Vec<(String, Vec<u8>)>);
+        type GroupReply = (Option<Vec<u8>>, i64, Vec<(String, Vec<u8>)>, Option<(u64, bool)>);
         let (time, groups): (Option<u64>, Vec<Value>) = self.parse(reply)?;
         if groups.len() != leases.len() {
             return Err(self.connection().unexpected_reply());
         }
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let parse_group = |(group, lease): (Value, &String)| {
-            let (holder, left, fields): GroupReply = self.parse(Ok(group))?;
+            let (holder, left, fields, server): GroupReply = self.parse(Ok(group))?;
             let remaining = u64::try_from(left).ok().map(Duration::from_millis);
             let fields = fields.into_iter().map(|(name, value)| (name, text(value))).collect();
-            Ok(RawRecord { time, holder: holder.map(|value| holder_text(lease, &value)), remaining, fields })
+            let holder = holder.map(|value| holder_text(lease, &value));
+            let changed_server = server.map(|(uptime, may_be_promoted)| ChangedServer {
+                uptime: Duration::from_secs(uptime),
+                may_be_promoted,
+            });
+            Ok(RawRecord { time, holder, remaining, changed_server, fields })
         };
         groups.into_iter().zip(leases).map(parse_group).collect()
     }

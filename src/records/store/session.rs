@@ -69,6 +69,12 @@ pub(crate) trait RecordSession: Send {
         Ok(false)
     }
 
+    /// Lets instances win a parked lease at once. Returns whether it was parked, which only a server says.
+    #[cfg(feature = "cli")]
+    fn end_parking(&mut self, _lease: &str) -> Result<bool, CallError> {
+        Ok(false)
+    }
+
     /// A key on each primary that a user of this lease key may name. Empty if they cannot be listed.
     #[cfg(feature = "runner")]
     fn routes(&mut self, _lease: &str) -> Vec<String> {
@@ -115,7 +121,17 @@ pub(crate) struct RawRecord {
     /// The lease's value.
     pub(crate) holder: Option<String>,
     pub(crate) remaining: Option<Duration>,
+    /// Read only for a free lease.
+    pub(crate) changed_server: Option<ChangedServer>,
     pub(crate) fields: HashMap<String, String>,
+}
+
+/// A server that no instance of the group has reached since it has restarted or was promoted.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChangedServer {
+    pub(crate) uptime: Duration,
+    /// Whether it may have changed again since its start.
+    pub(crate) may_be_promoted: bool,
 }
 
 impl RawRecord {

@@ -15,6 +15,7 @@ use crate::runner::text::queue_options;
 #[derive(Clone, Copy)]
 pub(crate) enum GroupAction {
     // These lose nothing.
+    ShowStatus,
     ShowHistory,
     ResumeJob,
     Resign,
@@ -22,6 +23,8 @@ pub(crate) enum GroupAction {
 
     /// Deletes the alarm, the history, the pauses and the record of which runs are due, so only the text offers it.
     Forget,
+    /// Can give two leaders, so only the text offers it.
+    EndParking,
 }
 
 /// What to do about one of a group's queues.
@@ -82,11 +85,13 @@ pub(crate) enum QueueAction<'a> {
 impl GroupAction {
     pub(crate) fn command(self, group: &str) -> String {
         let words = match self {
+            Self::ShowStatus => "status",
             Self::ShowHistory => "history",
             Self::ResumeJob => "job resume",
             Self::Resign => "resign",
             Self::HandOver => "queue hand-over",
             Self::Forget => "forget",
+            Self::EndParking => "resign --end-parking",
         };
         format!("taskrunner {words} {}", shell_option("group", group))
     }

@@ -133,7 +133,7 @@ fn status_explains_a_parked_lease_and_forget_does_not_end_the_wait() {
     server.command(&["DEL", leader.elector.key()]);
     let command = |name| run(&mut taskrunner(&[name, "--group", "job", "--redis", &server.plain_url()]));
     let status = String::from_utf8(command("status").stdout).expect("text");
-    assert!(status.contains(" ms, because Redis may have lost a lease"), "{status}");
+    assert!(status.contains(" more, because a lease has vanished from Redis"), "{status}");
 
     assert!(command("forget").status.success());
     let standby = standby(&server.plain_url());

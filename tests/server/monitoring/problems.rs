@@ -9,6 +9,7 @@ mod jobs;
 mod letters;
 mod lives;
 mod names;
+mod outages;
 mod outputs;
 mod paste;
 mod prefix;

@@ -17,6 +17,7 @@ struct CrontabPage<'a> {
     frame: &'a Frame,
     name: &'a str,
     problems: Vec<ProblemRow>,
+    wait: Option<String>,
     crontab: &'a CrontabView,
 }
 
@@ -25,7 +26,8 @@ pub(super) fn show(source: &Source, frame: &Frame, snapshot: &Snapshot, crontab:
     let is_implied = snapshot.implied_by_crontab(&snapshot.problems());
     let mut problems = problems::rows(source, snapshot);
     problems.retain(|row| row.is_about_crontab(name, snapshot) && !is_implied(&row.problem));
-    Ok(render("200 OK", &CrontabPage { frame, name, problems, crontab }))
+    let wait = snapshot.groups.iter().find(|group| group.is_crontab()).and_then(problems::wait);
+    Ok(render("200 OK", &CrontabPage { frame, name, problems, wait, crontab }))
 }
 
 fn job_link(job: &JobView) -> Link {
@@ -36,6 +38,7 @@ fn job_badge(job: &JobView) -> (Tone, String) {
     match &job.problem {
         Some(problem) => problems::badge(problem),
         None if job.is_held() => (Tone::Good, "OK".to_owned()),
+        None if job.status.parking.is_some() => (Tone::Active, "Parked".to_owned()),
         None => (Tone::Neutral, "Unheld".to_owned()),
     }
 }

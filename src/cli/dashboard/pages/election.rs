@@ -27,6 +27,7 @@ struct ElectionPage<'a> {
     name: &'a str,
     status: &'a GroupStatus,
     problems: Vec<ProblemRow>,
+    wait: Option<String>,
     queues: Vec<String>,
     terms: &'a [TermRow<'a>],
     /// The terms of each instance.
@@ -57,10 +58,12 @@ struct RunRow<'a> {
 
 pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let name = frame.here.require("group")?;
+    // This comes first, so that the monitor learns of an outage.
+    let snapshot = source.monitor.snapshot_of(name)?;
     let history = history(source.store(), name)?;
     let status = &history.status;
-    if !status.exists {
-        return Err(PageError::missing("No such group", format!("No instance has ever led group “{name}”.")));
+    if status.is_unknown() {
+        return Err(PageError::missing("No such group", format!("Redis has no record of group “{name}”.")));
     }
     if status.kind == Some(GroupKind::Shards) {
         return Ok(Response::redirect(&frame.here.to("shards").to_string()));
@@ -70,7 +73,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     for row in &terms {
         lanes.entry(instance_name(&row.term.instance)).or_default().push(row);
     }
-    let snapshot = source.monitor.snapshot_of(name)?;
+    let wait = snapshot.groups.first().and_then(problems::wait);
     let mut problems = problems::rows(source, &snapshot);
     problems.retain(|row| row.concerns_group() && !row.is_about_shards());
     let queues = snapshot.groups.into_iter().flat_map(|group| group.queues.into_keys()).collect();
@@ -85,6 +88,7 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
             name,
             status,
             problems,
+            wait,
             queues,
             terms,
             lanes,

@@ -19,6 +19,7 @@ struct ShardsPage<'a> {
     frame: &'a Frame,
     name: &'a str,
     problems: Vec<ProblemRow>,
+    wait: Option<String>,
     /// By instance id. The unheld shards are under `None`.
     holders: BTreeMap<Option<&'a str>, HolderRow<'a>>,
     /// The shards that have a checkpoint, each with its size and age.
@@ -38,7 +39,8 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         return super::crontab::show(source, frame, &snapshot, &crontab);
     }
 
-    let found = snapshot.groups.iter().find_map(|group| group.shards.as_ref()).ok_or_else(|| {
+    let sharded = snapshot.groups.iter().find_map(|group| Some((group, group.shards.as_ref()?)));
+    let (group, found) = sharded.ok_or_else(|| {
         PageError::missing("No instances", format!("Nobody is working on the shards of group “{name}”."))
     })?;
     let mut problems = problems::rows(source, &snapshot);
@@ -53,10 +55,17 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
         };
         holders.insert(Some(member.id.as_str()), row);
     }
+    let wait = problems::wait(group);
+    let is_waiting = wait.is_some() && group.status.parking.is_none();
     for shard in &found.shards {
         let holder = shard.leader.as_ref().map(|leader| leader.id.as_str());
         // A lease can outlast its holder's membership.
-        let absent = row(Tone::Critical, if holder.is_some() { "Gone" } else { "Unheld" });
+        let absent = match holder {
+            Some(_) => row(Tone::Critical, "Gone"),
+            None if group.are_unheld_shards_parked() => row(Tone::Active, "Parked"),
+            None if is_waiting => row(Tone::Active, "Waiting"),
+            None => row(Tone::Critical, "Unheld"),
+        };
         holders.entry(holder).or_insert(absent).shards.push(&shard.name);
     }
 
@@ -65,5 +74,5 @@ pub(crate) fn show(source: &Source, frame: &Frame) -> PageResult {
     let checkpoints = saved
         .filter_map(|(shard, it)| Some((&*shard.name, describe_checkpoints(it.as_slice(), now)?)))
         .collect();
-    Ok(render("200 OK", &ShardsPage { frame, name, problems, holders, checkpoints }))
+    Ok(render("200 OK", &ShardsPage { frame, name, problems, wait, holders, checkpoints }))
 }

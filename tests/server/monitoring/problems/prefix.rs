@@ -23,6 +23,8 @@ fn a_killed_command_is_critical_only_while_no_other_program_leads() {
         shop.problems("--lease-prefix app:").remove(0)
     };
 
+    // A lease that vanishes before its recorded end is parked, and its holder may be alive.
+    shop.server.command(&["HSET", "app:leader:{app:leader}:term", "until", "1"]);
     assert_eq!(after(&["DEL", "app:leader"])["severity"], "critical");
     assert_eq!(after(&["SET", "app:leader", "data"])["severity"], "critical", "a lock has an expiry");
 
