@@ -6,7 +6,7 @@ use super::run::describe_backoff;
 use crate::base::millis;
 use crate::base::text::{counted, prefix_hint, shell_option, span, with_prefix_flag};
 use crate::cli::args::StatusOptions;
-use crate::cli::output::crontab::{CrontabView, machine_state};
+use crate::cli::output::crontab::{CrontabView, JobView, machine_state};
 use crate::cli::output::group_status::{
     describe_checkpoints, may_be_service, outcome, standby_count, status_json, timestamp, until_due,
 };
@@ -27,12 +27,15 @@ pub(crate) fn run(options: &StatusOptions) -> Result<(), CliError> {
     let group = options.target.group.as_str();
     let store = options.target.store()?;
     let mut status = group_status(&store, group)?;
-    add_parked_shards(&store, &mut status);
+    // A check is a probe, which must not read every job.
+    let lists_jobs = options.format == Format::Text && !options.check;
+    let crontab = if lists_jobs { crontab_of(store.clone(), &status) } else { None };
+    if !crontab.as_ref().is_some_and(|crontab| crontab.jobs.iter().all(JobView::is_held)) {
+        add_parked_shards(&store, &mut status);
+    }
     let lines = match options.format {
         Format::Json => vec![status_json(&status)],
-        // A check is a probe, which must not read every job.
-        Format::Text if options.check => text(&store, &status, None),
-        Format::Text => text(&store, &status, crontab_of(store.clone(), &status).as_ref()),
+        Format::Text => text(&store, &status, crontab.as_ref()),
     };
     print_all(&lines)?;
     if options.check && !passes_check(options, &store, &status)? {

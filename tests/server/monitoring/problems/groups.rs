@@ -83,6 +83,7 @@ fn too_few_replicas_to_write_are_the_cause_of_a_missing_leader() {
     let problem = shop.reports("no_leader", &["min-replicas-to-write", "may be alive"]).to_string();
     assert!(!problem.contains("crashed") && !problem.contains("forget"), "{problem}");
     shop.server.command(&["CONFIG", "SET", "min-replicas-to-write", "0"]);
+    elector.wait_for_leadership(CAP).expect("it leads again");
     shop.has_no_problem();
 
     elector.stop().expect("it stops");

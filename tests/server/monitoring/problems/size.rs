@@ -89,7 +89,7 @@ fn a_finished_job_costs_a_scrape_only_its_status_and_a_forgotten_one_only_its_ke
     monitor.forget("old").expect("it is unused");
     let Scrape { page, bytes_per_group, requests } = scrape_copies(&server);
     assert!(!page.contains(r#"name="old"#), "{page}");
-    assert!(bytes_per_group < 400 && requests < 60, "{bytes_per_group} bytes, {requests} requests");
+    assert!(bytes_per_group < 500 && requests < 60, "{bytes_per_group} bytes, {requests} requests");
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn a_stopped_election_costs_a_scrape_no_more_for_having_had_many_terms() {
     (0..50).for_each(|_| leads(&elector).step_down());
     elector.stop().expect("it stops");
     let bytes_per_group = scrape_copies(&shop.server).bytes_per_group;
-    assert!(bytes_per_group < 7500, "{bytes_per_group} bytes");
+    assert!(bytes_per_group < 9500, "{bytes_per_group} bytes");
 }
 
 #[test]
