@@ -35,8 +35,6 @@ constants! {
     YOUNGEST_VOLUNTEER_MS: u64 = 10_000;
     OLDEST_VOLUNTEER_MS: u64 = 60_000;
 
-    /// An attempt that is this much later than its jitter explains has hung on its way.
-    LATE_ATTEMPT_MS: u64 = 100;
     /// After an outage, a running job has a quarter of its ttl to take the lease back, but no more than this. That covers a
     /// renewal that still hangs, and the pause before the next.
     LONGEST_TAKE_BACK_MS: u64 = 3000;

@@ -94,9 +94,11 @@ fields! { of_group:
     DISAGREEMENT: (SystemTime, (SystemTime, String)) = "disagreement",
 }
 
-// The election's scripts write these, in ms. They outlast `forget`, so they are no sign that a group exists.
+// The election's scripts write these, in ms. Most outlast `forget`, so they are no sign that a group exists.
 fields! { of_loss:
     UNTIL: u64 = "until",
+    /// Equals `until` while the standbys wait for a running job.
+    WAITED: u64 = "waited",
     LOST_AT: u64 = "lost_at",
     TTL: u64 = "ttl",
     /// Only strict mode sets it.

@@ -35,6 +35,8 @@ pub(crate) struct Parking {
 pub(crate) enum ParkingReason {
     /// The lease was deleted or evicted before its recorded end.
     Vanished,
+    /// It has expired in an outage, and its job gets a moment to take it back.
+    Outage,
     /// The record is from before a restart or a failover.
     Restart,
     /// There was no record.
@@ -78,6 +80,7 @@ impl Parking {
     pub(crate) fn time_and_reason(&self) -> String {
         let reason = match self.reason {
             ParkingReason::Vanished => "a lease has vanished from Redis before its end",
+            ParkingReason::Outage => "Redis was unavailable",
             ParkingReason::Restart => "Redis has restarted or failed over",
             ParkingReason::NewServer => "Redis is new or has lost its data",
             ParkingReason::Strict => "strict mode is waiting out a change of Redis or its replicas",
@@ -92,6 +95,7 @@ impl ParkingReason {
     pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Vanished => "vanished",
+            Self::Outage => "outage",
             Self::Restart => "restart",
             Self::NewServer => "new_server",
             Self::Strict => "strict",
@@ -118,6 +122,7 @@ impl RawRecord {
         let since = self.lost_at().filter(|_| self.parked_until() > Some(self.now()));
         let reason = match since {
             _ if self.holder.is_some() => ParkingReason::Strict,
+            None if self.get(fields::WAITED) == self.get(fields::UNTIL) => ParkingReason::Outage,
             None => ParkingReason::Vanished,
             Some(_) if self.text(fields::REPLICAS).is_some() => ParkingReason::Strict,
             Some(_) if self.text(fields::TOKEN).is_some() => ParkingReason::Restart,

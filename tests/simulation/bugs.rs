@@ -427,10 +427,10 @@ impl Bug {
             {
                 call.script = LeaseScript::Renew { token: *token };
             }
-            (Self::RunningJobNotAwaited, LeaseScript::Acquire { after_outage, .. }) => {
-                (*after_outage, call.jitter) = (false, Duration::from_secs(3600));
+            (Self::RunningJobNotAwaited, LeaseScript::Acquire { after_outage, late_after, .. }) => {
+                (*after_outage, *late_after) = (false, None);
             }
-            (Self::LateAttemptWins, _) => call.jitter = Duration::from_secs(3600),
+            (Self::LateAttemptWins, LeaseScript::Acquire { late_after, .. }) => *late_after = None,
             (Self::ParkingNotEnded, LeaseScript::Restore { ends_parking, .. }) => *ends_parking = None,
             (
                 Self::NothingOffered,

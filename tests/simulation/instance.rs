@@ -271,7 +271,6 @@ impl Instance {
             ttl: timing.ttl,
             strict: timing.strict,
             script,
-            jitter: timing.jitter,
             progress,
         }
     }

@@ -131,7 +131,6 @@ impl<'a> Pair<'a> {
             ttl,
             strict,
             script,
-            jitter: Duration::ZERO,
             progress: std::mem::take(&mut self.progress),
         };
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
@@ -221,7 +220,7 @@ impl<'a> Pair<'a> {
             "server",
             "lost_at",
             "acknowledged",
-            "kept",
+            "taken_back",
             "waited",
             "run",
             "saved",
@@ -269,7 +268,7 @@ impl<'a> Pair<'a> {
                 .zip(fields[19].as_deref())
                 .and_then(|(saved, value)| Checkpoint::parse(saved, value.as_bytes()))
                 .map(Arc::new),
-            kept: number(15),
+            taken_back: number(15),
             waited: millis(16),
             period: number(17),
             lease,
@@ -493,6 +492,7 @@ fn the_model_of_the_scripts_does_what_the_scripts_do() {
                         rank,
                         after_outage: dice.below(3) == 0,
                         seen_ttl: *dice.pick(&[Duration::ZERO, Duration::ZERO, 2 * TTL]),
+                        late_after: *dice.pick(&[None, Some(WAIT)]),
                     }
                 }
                 5..9 => {
@@ -626,6 +626,7 @@ fn the_model_finds_volunteers_as_the_scripts_do() {
                 rank: Rank::DEFAULT,
                 after_outage: false,
                 seen_ttl: Duration::ZERO,
+                late_after: None,
             },
         };
         let is_acquire = matches!(action, LeaseScript::Acquire { .. });
@@ -669,6 +670,7 @@ fn the_model_counts_replicas_as_the_scripts_do() {
             rank: Rank::DEFAULT,
             after_outage: false,
             seen_ttl: Duration::ZERO,
+            late_after: None,
         }
     };
     pair.act(manner(2), acquire()).expect("it parks the lease");
@@ -740,6 +742,7 @@ impl Pair<'_> {
                 rank,
                 after_outage: false,
                 seen_ttl: Duration::ZERO,
+                late_after: None,
             },
         ) {
             Answer::Won { token, .. } => Some(token),

@@ -5,10 +5,10 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use super::{DriverLink, Leadership, SharedState};
-use crate::base::{Instant, log, process_id, unix_us};
+use crate::base::{Instant, log, process_id};
 use crate::election::model::{
     Answer, Checkpoint, CheckpointValue, CheckpointVersion, Error, JobAnswer, JobScript, LeaseOperation,
     LeaseScript, MAX_CHECKPOINT_BYTES, Progress,
@@ -146,9 +146,9 @@ impl Leadership {
         }
     }
 
-    /// Notes when the last successful run of `every` started.
-    pub(crate) fn note_completed_period(&self, started_at: SystemTime) {
-        self.shared.lock().period = Some(unix_us(started_at));
+    /// Notes when the last successful run of `every` started, by the store's clock.
+    pub(crate) fn note_completed_period(&self, started_us: u64) {
+        self.shared.lock().period = Some(started_us);
     }
 
     /// Calls a script that needs the lease. The time that it takes after the term is not the job's fault.

@@ -30,6 +30,9 @@ pub(crate) enum Action {
         after_outage: bool,
         /// The ttl of the last leader that this instance has seen. If its lease is lost, it may last that long.
         seen_ttl: Duration,
+        /// Set if the attempt is timed for the lease's expiry. If it arrives later than that by this much, it has hung in an
+        /// outage.
+        late_after: Option<Duration>,
     },
     /// Set the lease's expiry to ttl again, if this id holds the lease with this token.
     Renew { token: u64 },
@@ -55,8 +58,6 @@ pub struct LeaseOperation {
     /// In whole milliseconds. An instance must always send the same ttl, because other instances may shorten its lease
     /// to the ttl that it was won with.
     pub(crate) ttl: Duration,
-    /// The longest random delay of its attempts.
-    pub(crate) jitter: Duration,
     pub(crate) strict: Option<Strictness>,
     pub(crate) script: LeaseScript,
     /// A renewal answers `Vacant` if the store has lost this checkpoint. A restore puts all of it back. So do an attempt, a
@@ -73,7 +74,6 @@ impl LeaseOperation {
             ttl: Duration::ZERO,
             strict: None,
             script,
-            jitter: Duration::ZERO,
             progress: Progress::default(),
         }
     }
@@ -114,7 +114,15 @@ pub(crate) fn look(group: &Group) -> LeaseOperation {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum LeaseScript {
     /// See [`Action::Acquire`].
-    Acquire { attempt: u64, floor: u64, wait: Duration, rank: Rank, after_outage: bool, seen_ttl: Duration },
+    Acquire {
+        attempt: u64,
+        floor: u64,
+        wait: Duration,
+        rank: Rank,
+        after_outage: bool,
+        seen_ttl: Duration,
+        late_after: Option<Duration>,
+    },
     /// See [`Action::Renew`].
     Renew { token: u64 },
     /// See [`Action::Restore`].
@@ -138,8 +146,8 @@ impl From<Action> for LeaseScript {
     /// A release gets the reason [`UNUSED`], since only the driver knows whether a term began.
     fn from(action: Action) -> Self {
         match action {
-            Action::Acquire { attempt, floor, wait, rank, after_outage, seen_ttl } => {
-                Self::Acquire { attempt, floor, wait, rank, after_outage, seen_ttl }
+            Action::Acquire { attempt, floor, wait, rank, after_outage, seen_ttl, late_after } => {
+                Self::Acquire { attempt, floor, wait, rank, after_outage, seen_ttl, late_after }
             }
             Action::Renew { token } => Self::Renew { token },
             Action::Restore { token, attempt, rank, has_lapsed, ends_parking } => {

@@ -170,6 +170,7 @@ mod tests {
         rank: Rank::DEFAULT,
         after_outage: false,
         seen_ttl: Duration::ZERO,
+        late_after: None,
     };
     const RENEW: Action = Action::Renew { token: 7 };
 
@@ -182,7 +183,6 @@ mod tests {
             ttl,
             strict,
             script: action.into(),
-            jitter: Duration::ZERO,
             progress: Default::default(),
         }
     }

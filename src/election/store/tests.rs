@@ -67,7 +67,6 @@ impl TestInstance {
             ttl: self.ttl,
             script: script.into(),
             strict: self.strict,
-            jitter: Duration::ZERO,
             progress: Default::default(),
         }
     }
@@ -88,6 +87,7 @@ impl TestInstance {
             rank: Rank::DEFAULT,
             after_outage: false,
             seen_ttl: Duration::ZERO,
+            late_after: None,
         })
     }
 
@@ -290,6 +290,7 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
                 rank: Rank::DEFAULT,
                 after_outage: false,
                 seen_ttl: Duration::ZERO,
+                late_after: None,
             }),
             Answer::Outdated,
         );
@@ -304,6 +305,7 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
             rank: Rank::DEFAULT,
             after_outage: false,
             seen_ttl: Duration::ZERO,
+            late_after: None,
         }),
         Answer::Outdated,
     );
@@ -313,6 +315,7 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
     assert_eq!(
         expect_held(a.act(Action::Acquire {
             seen_ttl: Duration::ZERO,
+            late_after: None,
             attempt: 10,
             floor: 0,
             wait: TTL,
@@ -331,7 +334,8 @@ fn a_late_attempt_is_outdated(store: &TestStore<'_>) {
             wait: TTL,
             rank: Rank::DEFAULT,
             after_outage: false,
-            seen_ttl: Duration::ZERO
+            seen_ttl: Duration::ZERO,
+            late_after: None,
         }),
         Ok(Answer::Won { .. })
     ));
@@ -412,6 +416,7 @@ fn a_batch_can_have_operations_on_several_groups(store: &TestStore<'_>) {
             rank: Rank::DEFAULT,
             after_outage: false,
             seen_ttl: Duration::ZERO,
+            late_after: None,
         }),
         a.operation(Action::Release { token: mine }),
     ];
@@ -477,6 +482,7 @@ fn a_release_names_only_the_best_standby(store: &TestStore<'_>) {
             rank,
             after_outage: false,
             seen_ttl: Duration::ZERO,
+            late_after: None,
         }));
         let (mut listener, group) = ((store.listen)(), group.clone().with_candidate(&standby.id));
         expect_event(&mut *listener, &group, ListenerEvent::Listening);
@@ -589,6 +595,7 @@ fn while_the_connection_is_cut_operations_fail_and_the_listener_reports_it_once(
             rank: Rank::DEFAULT,
             after_outage: false,
             seen_ttl: Duration::ZERO,
+            late_after: None,
         },
     ] {
         let error = a.act(action).expect_err("the connection is cut");
@@ -778,6 +785,7 @@ fn a_failing_operation_does_not_disturb_the_others_of_its_batch() {
         rank: Rank::DEFAULT,
         after_outage: false,
         seen_ttl: Duration::ZERO,
+        late_after: None,
     };
     let batch =
         [bad.operation(acquire), a.operation(acquire), bad.operation(acquire), a.operation(Action::Look)];
@@ -869,6 +877,7 @@ fn a_replica_never_answers_that_a_lease_is_lost() {
             rank: Rank::DEFAULT,
             after_outage: false,
             seen_ttl: Duration::ZERO,
+            late_after: None,
         },
     ] {
         let error = a.act(action).expect_err("a replica does not answer");
@@ -894,6 +903,7 @@ fn the_scripts_refuse_to_run_on_a_replica() {
             rank: Rank::DEFAULT,
             after_outage: false,
             seen_ttl: Duration::ZERO,
+            late_after: None,
         },
     ] {
         let mut a = instance(&server.url(), "a");

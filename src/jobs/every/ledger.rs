@@ -5,7 +5,7 @@
 use std::time::{Duration, SystemTime};
 
 use super::job::EveryJob;
-use crate::base::{Instant, between, caught, locked};
+use crate::base::{Instant, between, caught, locked, unix_us};
 use crate::election::{Error, ErrorKind, Leadership};
 use crate::jobs::run_log::{EndedRun, RunLog, begin_run, next_due_updates};
 use crate::records::store::RawRecord;
@@ -61,7 +61,7 @@ impl<'a> Ledger<'a> {
             let last_success = record.get(fields::PERIODIC_RUN);
             let due = period.next_run(last_success, now);
             if let Some(started_at) = last_success.filter(|_| due > now) {
-                self.leadership.note_completed_period(started_at);
+                self.leadership.note_completed_period(unix_us(started_at));
                 return Ok(DueCheck::Period(announce(due, record, updates)));
             }
 

@@ -7,7 +7,8 @@ use std::time::Duration;
 use super::job::EveryJob;
 use super::ledger::{DueCheck, Ledger, UpcomingRun};
 use crate::base::{
-    Backoff, Instant, between, defer_on_this_thread, locked, log, message_of, since_epoch, with_causes,
+    Backoff, Instant, between, defer_on_this_thread, locked, log, message_of, since_epoch, unix_us,
+    with_causes,
 };
 use crate::election::{
     Error, ErrorKind, GroupAddress, Leadership, LockoutWatch, RunScope, Setback, WorkResult,
@@ -161,7 +162,7 @@ impl<'a> EveryTerm<'a> {
     fn record_success(&self, run: &RunRecord, asked_at: Instant) -> Result<UpcomingRun, Error> {
         // This instance does not repeat the run, whatever happens to the record.
         *locked(&self.job.last_success) = Some(run.clone());
-        self.leadership.note_completed_period(run.started_at);
+        self.leadership.note_completed_period(unix_us(run.started_at));
         // Until then, a handover would only get this run repeated.
         let period_end = asked_at + between(run.started_at, self.job.period.end_of(run.started_at));
         let end_of_term = match self.retry_during_term(period_end, || self.ledger.end_with_success(run)) {

@@ -89,13 +89,16 @@ fn a_drained_instance_puts_the_checkpoint_of_its_shard_back() {
 
 #[test]
 fn a_stop_after_a_flush_puts_the_checkpoint_back() {
-    let mut server = Server::start();
-    let former = long_lease(&server.url(), "relay").start().expect("good options");
-    saves(&former, "17");
-    flush(&mut server);
-    former.stop().expect("it releases");
-    let next = long_lease(&server.url(), "relay").start().expect("good options");
-    assert_eq!(first_read(&next).as_deref(), Some("17"));
+    side_by_side([true, false], |is_candidate| {
+        let mut server = Server::start();
+        let former = long_lease(&server.url(), "relay").start().expect("good options");
+        saves(&former, "17");
+        former.set_candidate(is_candidate).expect("it releases");
+        flush(&mut server);
+        former.stop().expect("it releases");
+        let next = long_lease(&server.url(), "relay").start().expect("good options");
+        assert_eq!(first_read(&next).as_deref(), Some("17"));
+    });
 }
 
 #[test]
@@ -126,6 +129,24 @@ fn an_offer_replaces_no_checkpoint_of_a_term_that_it_has_missed() {
     link.pass();
     follows(&former);
     assert_eq!(field(&server, &former, "checkpoint"), Reply::Text("new".into()));
+}
+
+#[test]
+fn after_a_loss_an_offer_does_not_lower_that_of_a_later_leader() {
+    let mut server = Server::start();
+    let link = Proxy::to(&server);
+    let first = builder(&link.url(), "relay").wait(50 * MS).start().expect("good options");
+    saves(&first, "old");
+    first.set_candidate(false).expect("it releases");
+    link.hold();
+    let second = long_lease(&server.url(), "relay").start().expect("good options");
+    saves(&second, "new");
+    flush(&mut server);
+    second.stop().expect("it releases");
+
+    link.pass();
+    server.runs_scripts(3);
+    assert_eq!(field(&server, &first, "checkpoint"), Reply::Text("new".into()));
 }
 
 #[test]

@@ -28,6 +28,8 @@ const EXPIRY_STEP: Duration = Duration::from_millis(1);
 const FAR_AHEAD: Duration = Duration::from_secs(24 * 60 * 60);
 /// A shard that wants a lease asks for it at least this many times per ttl.
 const SHARD_ATTEMPTS_PER_TTL: u32 = 5;
+/// An attempt that is this much later than the jitter and the clocks explain has hung on its way.
+const LATE_ATTEMPT: Duration = Duration::from_millis(100);
 /// A follower asks this many times per ttl while the lease is parked. It then soon sees a lease that was put
 /// back, and a full cache does not evict the record that says how long to wait.
 const PARKED_ATTEMPTS_PER_TTL: u32 = 8;
@@ -38,6 +40,10 @@ pub(super) struct Following {
     ask_at: Instant,
     /// An attempt was not answered, and may have won the lease.
     pub(super) may_have_won: bool,
+    /// Whether the last answer has timed the next attempt for the lease's expiry.
+    is_timed: bool,
+    /// Whether a stop has sent its last offer.
+    has_offered_at_stop: bool,
     /// The token of a lease that has expired in an outage. Its release replaces the next look, since the standbys would
     /// otherwise wait for a job that has ended.
     unreleased: Option<u64>,
@@ -57,7 +63,14 @@ struct Meanwhile {
 /// Acquiring the lease.
 impl Following {
     pub(super) fn new(ask_at: Instant) -> Self {
-        Self { ask_at, may_have_won: false, unreleased: None, meanwhile: Meanwhile::default() }
+        Self {
+            ask_at,
+            may_have_won: false,
+            is_timed: false,
+            has_offered_at_stop: false,
+            unreleased: None,
+            meanwhile: Meanwhile::default(),
+        }
     }
 
     /// When the next request is due. Never while one is in flight.
@@ -70,11 +83,19 @@ impl Following {
     pub(super) fn advance(mut self, step: &mut Step<'_>) -> Phase {
         // A stop waits, up to its deadline, while an attempt may have won a lease that must be released.
         let may_hold_lease = self.may_have_won || step.requests.is_acquiring();
-        let can_stop = step.candidacy.is_stopping() && !may_hold_lease && !step.floor.is_being_raised();
+        let is_ending = step.candidacy.is_stopping() && !may_hold_lease && !step.floor.is_being_raised();
+        // So it does for a last offer.
+        let is_offering = step.has_offer() && !(self.has_offered_at_stop && step.requests.is_idle());
+        let can_stop = is_ending && !is_offering;
         if can_stop || step.candidacy.is_stop_overdue(step.now) {
             return step.finish_stop(None);
         }
         if !step.requests.is_idle() {
+            return Phase::Following(self);
+        }
+        if is_ending {
+            self.has_offered_at_stop = true;
+            step.send(Action::Look, step.candidacy.cap_at_stop(step.now + step.timing.look_limit()));
             return Phase::Following(self);
         }
         // An unanswered attempt may have won a lease, which would keep the others out until it expires.
@@ -84,7 +105,7 @@ impl Following {
 
         if step.now >= self.ask_at {
             if step.now >= step.candidacy.contends_from() {
-                Self::acquire(step);
+                self.acquire(step);
             } else {
                 self.look_or_wait(step);
             }
@@ -96,7 +117,8 @@ impl Following {
     ///
     /// If the attempt loses, the store records this instance as a standby that asks again within `wait`. `rank` and
     /// `after_outage` let the store keep a free lease for a better standby, which may still be reconnecting.
-    fn acquire(step: &mut Step<'_>) {
+    fn acquire(&self, step: &mut Step<'_>) {
+        let drift = step.timing.ttl.min(step.timing.wait) / 50;
         let action = Action::Acquire {
             attempt: step.requests.next_attempt(),
             floor: step.requests.highest_token,
@@ -104,6 +126,7 @@ impl Following {
             rank: step.ranking.rank(step.now),
             after_outage: step.ranking.last_outage.is_recent(step.now),
             seen_ttl: step.requests.seen_ttl,
+            late_after: self.is_timed.then_some(step.timing.jitter + drift + LATE_ATTEMPT),
         };
         step.send(action, step.now + step.timing.call_limit);
     }
@@ -117,6 +140,8 @@ impl Following {
     ) -> Phase {
         let sent_at = request.sent_at;
         let meanwhile = mem::take(&mut self.meanwhile);
+        // A shard's attempts end when the balancer says so, and not with the lease.
+        self.is_timed = !step.is_shard && matches!(&result, Ok(Answer::Held(lease)) if !lease.is_parked());
         if !result.as_ref().is_err_and(CallError::found_no_server) {
             self.unreleased = None;
         }
@@ -281,7 +306,7 @@ impl Following {
         // A shard looks only for the sake of its offer or its release. Its holder is the balancer's business.
         if step.is_shard {
             let is_due = meanwhile.outdates_answer(step) || step.now >= step.candidacy.contends_from();
-            let next_look = step.now + step.timing.renewal_interval();
+            let next_look = step.next_offer_at();
             self.ask_at = if is_due { step.now } else { next_look.min(end_of_shards_pause(step)) };
             return;
         }
@@ -351,7 +376,7 @@ pub(super) fn retry_time(lease: &HeldLease, sent_at: Instant, step: &Step<'_>) -
 /// Returns `ask_at`, or an earlier time if an offer is due, or a pause or cooldown ends so that this instance may contend.
 fn cap_request_time(mut ask_at: Instant, step: &Step<'_>) -> Instant {
     if step.has_offer() && !step.requests.needs_intervention() {
-        ask_at = ask_at.min(step.now + step.timing.renewal_interval());
+        ask_at = ask_at.min(step.next_offer_at());
     }
     let contends_from = step.candidacy.contends_from();
     if step.now < contends_from { ask_at.min(contends_from + step.jitter()) } else { ask_at }

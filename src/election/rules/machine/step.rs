@@ -66,6 +66,13 @@ impl<'a> Step<'a> {
         self.job.knows_progress && self.requests.latest_term.is_some()
     }
 
+    /// When an offer must be repeated, to be ahead of any win after a loss of data. A flush parks the lease for a ttl. After a
+    /// slow restart, the standbys may wait for only a quarter of that.
+    pub(super) fn next_offer_at(&self) -> Instant {
+        let offers_per_ttl = if self.ranking.last_outage.is_recent(self.now) { 8 } else { 2 };
+        self.now + self.timing.ttl / offers_per_ttl
+    }
+
     /// Reports a failed request. One that was never sent counts as a failure to connect.
     pub(super) fn report(&mut self, operation: Operation, error: CallError) {
         let operation = if error.outcome() == Outcome::NotSent { Operation::Connect } else { operation };

@@ -44,7 +44,7 @@ pub(crate) struct GroupKeys {
     /// The latest time at which the term key may have lost a term, one of its fields.
     pub(crate) lost_at: Option<Duration>,
     /// The token of a term whose job has taken the lease back after its deadline, a field of the term key.
-    pub(crate) kept: Option<u64>,
+    pub(crate) taken_back: Option<u64>,
     /// The recorded expiry after which that job has had its time to do so, a field of the term key.
     pub(crate) waited: Option<Duration>,
     /// The field `run`, as far as a restore or an offer has written it.
@@ -112,8 +112,7 @@ struct AcquireRequest {
     /// The highest token that the caller has seen.
     floor: u64,
     after_outage: bool,
-    /// How long after a lease's expiry its attempt is due at the latest.
-    jitter: Duration,
+    late_after: Option<Duration>,
     wait: Duration,
 }
 
@@ -136,13 +135,13 @@ impl GroupKeys {
         operation: &LeaseOperation,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        let &LeaseOperation { ref id, ttl, jitter, strict, .. } = operation;
+        let &LeaseOperation { ref id, ttl, strict, .. } = operation;
         let known_ttl = operation.known_ttl();
         if let Some(offer) = operation.offer() {
             self.take_offer(offer, known_ttl, server);
         }
         match operation.script {
-            LeaseScript::Acquire { attempt, floor, wait, rank, after_outage, .. } => {
+            LeaseScript::Acquire { attempt, floor, wait, rank, after_outage, late_after, .. } => {
                 // A caller that finds the lease held becomes a standby. `record_standby` then sets the real lifetime.
                 let caller = StoredStandby { id: id.clone(), rank, seen: server.time(), lifetime: ttl };
                 let request = AcquireRequest {
@@ -153,7 +152,7 @@ impl GroupKeys {
                     attempt,
                     floor,
                     after_outage,
-                    jitter,
+                    late_after,
                     wait,
                 };
                 let reply = self.acquire(&request, server)?;
@@ -175,7 +174,7 @@ impl GroupKeys {
                     attempt,
                     floor: token,
                     after_outage: false,
-                    jitter,
+                    late_after: None,
                     wait: Duration::ZERO,
                 };
                 self.restore(
@@ -219,7 +218,7 @@ impl GroupKeys {
             .ok_or_else(|| no_token_left(last_term.token, floor))?;
 
         let replicas = self.check_replicas(request.strict, server)?;
-        self.wait_for_running_job(request, server);
+        self.wait_for_running_job(request, server.now);
         if let Some(parked_for) = self.wait_if_parked(request, replicas.is_new_data_set, server.now) {
             return Ok(replicas.reply(Answer::Held(HeldLease::lost(parked_for)), server));
         }
@@ -228,7 +227,7 @@ impl GroupKeys {
         }
 
         self.begin_term(request, token, server);
-        (self.lost_at, self.kept, self.waited) = (None, None, None);
+        (self.lost_at, self.taken_back, self.waited) = (None, None, None);
         // The caller reports a token that is far ahead of the server's time, which shows that a clock was once wrong.
         let ahead = Duration::from_micros(token.saturating_sub(server.time_us));
         // A strict caller checks that the data set is still the same after it has waited for the replicas.

@@ -90,6 +90,8 @@ fn caller(
     // The `=` distinguishes empty metadata from none.
     let metadata = id.metadata().map_or_else(String::new, |text| format!("={text}"));
     let strict = strict.map(|strict| (millis(strict.longest).to_string(), strict.replicas.to_string()));
+    let late_after =
+        if let LeaseScript::Acquire { late_after, .. } = operation.script { late_after } else { None };
     (
         id.as_str(),
         millis(*ttl),
@@ -101,7 +103,7 @@ fn caller(
         group.name(),
         group.kind().as_str(),
         millis(operation.known_ttl()),
-        (strict.unwrap_or_default(), millis(operation.jitter)),
+        (strict.unwrap_or_default(), or_empty(late_after.map(millis))),
     )
 }
 

@@ -33,7 +33,6 @@ fn operation(script: impl Into<LeaseScript>) -> LeaseOperation {
         ttl,
         strict: None,
         script: script.into(),
-        jitter: Duration::ZERO,
         progress: Default::default(),
     }
 }

@@ -25,6 +25,7 @@ impl Fleet {
             rank,
             after_outage,
             seen_ttl: TTL,
+            late_after: None,
         }) {
             Ok(Answer::Won { token, .. }) => Some(token),
             Ok(Answer::Held(_)) => None,

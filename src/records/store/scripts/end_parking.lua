@@ -21,11 +21,13 @@ local has_vanished = (tonumber(last['until']) or 0) > now
 local may_lack_term = (tonumber(last.lost_at) or 0) > 0
 if not has_vanished and not may_lack_term then return 0 end
 
-if has_vanished then redis.call('HSET', term_key, 'until', digits(now)) end
+local ends_at = has_vanished and digits(now) or last['until']
+-- Nobody is to wait for a running job either.
+if ends_at then redis.call('HSET', term_key, 'until', ends_at, 'waited', ends_at) end
 -- Without these two fields, the next attempt would find a missing record or another server, and park the lease again.
 redis.call('HSET', term_key, 'lost_at', '0')
 record_server(term_key)
 
--- Without the permission to publish, the instances notice it with their next attempt.
-redis.pcall('PUBLISH', lease .. ':wake', last.token or '0')
+-- Without the permission to publish, the instances notice it with their next attempt. They would ignore the token 0.
+redis.pcall('PUBLISH', lease .. ':wake', last.token or '1')
 return 1

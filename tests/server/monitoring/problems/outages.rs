@@ -147,6 +147,11 @@ fn the_reason_for_a_parking_follows_from_the_record() {
     shop.server.command(&["DEL", &key_of("billing")]);
     assert_eq!(shop.json_of("status --group billing")["parked_reason"], "vanished");
 
+    let term = term_of(&key_of("billing"));
+    let until = shop.server.command(&["HGET", &term, "until"]);
+    shop.server.command(&["HSET", &term, "waited", until.text()]);
+    assert_eq!(shop.json_of("status --group billing")["parked_reason"], "outage");
+
     shop.expire_lease(Duration::ZERO);
     assert_eq!(shop.json_of("status --group billing")["parked_reason"], Value::Null);
 

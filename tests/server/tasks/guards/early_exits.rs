@@ -46,7 +46,7 @@ fn a_strict_instance_leaves_a_free_lease_to_a_better_standby() {
         );
 
         let caller = format!(
-            "'me', 600000, 0, 1, '{DEFAULT_RANK}', 1000, '', 'g', 'election', 600000, 600000, 0, 'ephemeral'"
+            "'me', 600000, 0, 1, '{DEFAULT_RANK}', 1000, '', 'g', 'election', 600000, 600000, 0, '', 'ephemeral'"
         );
         let reply = redis.call_on_lease("acquire.lua", &caller);
         assert!(reply.starts_with(if is_won { "[won " } else { "[held " }), "{reply}");

@@ -16,7 +16,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     ctrlc::set_handler(move || _ = signal.send(()))?;
     let url = std::env::var("REDIS_URL").unwrap_or("redis://127.0.0.1:6379".into());
     let elector = Elector::builder(&url, "invoices")
-        .renew_error(RenewErrorPolicy::Retry) // Otherwise one failed renewal ends the process.
+        .renew_error(RenewErrorPolicy::Retry) // Otherwise one refused renewal ends the process.
         .on_promote(|leadership| leadership.spawn(send_invoices))
         .on_demote(|demotion| {
             // Lets `stop()` finish, so that a deploy hands over at once.

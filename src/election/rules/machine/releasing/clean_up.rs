@@ -189,7 +189,7 @@ impl Releasing {
         if self.fate == LeaseFate::MayBeHeld || !step.has_offer() {
             wait.offer_at = Instant::NEVER;
         } else if step.requests.is_idle() && (wait.offer_at == Instant::NEVER || step.now >= wait.offer_at) {
-            wait.offer_at = step.now + step.timing.renewal_interval();
+            wait.offer_at = step.next_offer_at();
             step.send(Action::Look, step.candidacy.cap_at_stop(step.now + step.timing.look_limit()));
         }
     }

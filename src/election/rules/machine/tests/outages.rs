@@ -118,6 +118,22 @@ fn a_former_leader_offers_its_progress_every_half_ttl_until_it_sees_another_term
 }
 
 #[test]
+fn in_an_outage_the_offer_is_repeated_sooner_than_the_standbys_wait() {
+    let mut scene = drained_with_progress();
+    scene.dice = 1.0;
+    for at in [125, 175, 275, 475, 775, 1075] {
+        assert_eq!(millis(scene.machine.wake_at()), Some(at));
+        scene.at(at, Input::Tick, &["look"]).answer(at, refused(), &["failed look: oh"]);
+    }
+}
+
+#[test]
+fn a_stop_makes_one_last_offer() {
+    let mut scene = drained_with_progress();
+    scene.at(110, Input::Stop, &["look"]).answer(120, not_sent(), &["failed connect: oh", "done", "stopped"]);
+}
+
+#[test]
 fn a_long_pause_delays_no_offer() {
     let mut scene = leading(Timing { wait: Duration::from_secs(60), ..TIMING });
     scene.job.knows_progress = true;

@@ -216,6 +216,7 @@ fn whatever_operation_fails_and_however_the_election_goes_on_to_lead_and_to_rene
                     rank: Rank::DEFAULT,
                     after_outage: false,
                     seen_ttl: Duration::ZERO,
+                    late_after: None,
                 },
                 Action::Renew { token: 1 },
                 Action::Release { token: 1 },

@@ -190,7 +190,6 @@ impl Election {
         LeaseOperation {
             id: self.id.clone(),
             ttl: self.timing.ttl,
-            jitter: self.timing.jitter,
             strict: self.timing.strict,
             ..LeaseOperation::new(self.group(), script)
         }

@@ -22,10 +22,11 @@ impl GroupKeys {
         Answer::Job(JobAnswer::Saved { at })
     }
 
-    /// Stores whatever is newer than the record's, for the term with this token.
-    pub(super) fn write_progress(&mut self, progress: &Progress, token: u64) {
+    /// Stores whatever is newer than the record's. `token` is the holder's, or `None` for a former leader.
+    pub(super) fn write_progress(&mut self, progress: &Progress, token: Option<u64>) {
         if let Some(checkpoint) = &progress.checkpoint {
-            self.write_checkpoint(checkpoint, token);
+            // No stored token is above this one, so only the versions count.
+            self.write_checkpoint(checkpoint, token.unwrap_or(u64::MAX));
         }
         self.period = self.period.max(progress.period);
     }
@@ -40,7 +41,7 @@ impl GroupKeys {
     pub(super) fn lacks_checkpoint(&self, checkpoint: &Checkpoint, token: u64) -> bool {
         match &self.checkpoint {
             // An operator has lowered the token, unless the lease was only taken back.
-            Some(stored) if stored.version.token > token => self.kept != Some(token),
+            Some(stored) if stored.version.token > token => self.taken_back != Some(token),
             Some(stored) => stored.version < checkpoint.version,
             None => true,
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{AcquireRequest, GroupKeys, Lease, ServerState};
 use crate::base::millis;
 use crate::election::model::{Answer, HIGHEST_FLOOR, HeldLease, Progress, ScriptReply, Strictness};
-use crate::lua::constants::{LATE_ATTEMPT_MS, LONGEST_TAKE_BACK_MS};
+use crate::lua::constants::LONGEST_TAKE_BACK_MS;
 use crate::redis::CallError;
 
 /// The arguments that a restore has beside those of an acquire.
@@ -63,11 +63,11 @@ impl GroupKeys {
             Some(term) if term.token > offer.token => return,
             // A record without a holder was forgotten.
             Some(term) if term.token == offer.token && term.holder.as_str().is_empty() => return,
-            Some(term) if term.token == offer.token => return self.write_progress(offer, offer.token),
+            Some(term) if term.token == offer.token => return self.write_progress(offer, None),
             Some(_) => {
                 self.note_new_server(server);
                 // On a server whose clock is behind, a smaller token can be that of a later term.
-                if self.lost_at.is_none() {
+                if self.server.is_some() && self.lost_at.is_none() {
                     return;
                 }
             }
@@ -75,21 +75,17 @@ impl GroupKeys {
         }
         self.note_loss(offer.token, known_ttl, server);
         self.floor = self.floor.max(Some(offer.token));
-        self.write_progress(offer, offer.token);
+        self.write_progress(offer, None);
     }
 
     /// Parks an expired lease for a moment if the caller comes out of an outage, so that a running job can take it back.
-    pub(super) fn wait_for_running_job(&mut self, request: &AcquireRequest, server: ServerState<'_>) {
-        let now = server.now;
+    pub(super) fn wait_for_running_job(&mut self, request: &AcquireRequest, now: Duration) {
         let Some(term) = self.term.as_mut().filter(|term| term.holder != request.caller.id) else { return };
         let is_undecided =
             |until: &Duration| !until.is_zero() && *until <= now && Some(*until) != self.waited;
         let Some(expired_at) = term.until.filter(is_undecided) else { return };
 
-        let drift = term.ttl.min(request.wait) / 50;
-        let due_at = expired_at + request.jitter + drift + Duration::from_millis(LATE_ATTEMPT_MS);
-        let is_timed = server.has_standbys() && request.floor == term.token;
-        if request.after_outage || (is_timed && now > due_at) {
+        if request.after_outage || request.late_after.is_some_and(|limit| now > expired_at + limit) {
             term.until = Some(now + Duration::from_millis((millis(term.ttl) / 4).min(LONGEST_TAKE_BACK_MS)));
         }
         self.waited = term.until;
@@ -172,10 +168,10 @@ impl GroupKeys {
         }
         self.server = Some(server.id.clone());
         self.lease = Some(Lease { holder: request.caller.id.clone(), expires });
-        self.write_progress(restore.progress, token);
+        self.write_progress(restore.progress, Some(token));
 
         if restore.has_lapsed {
-            self.kept = Some(token);
+            self.taken_back = Some(token);
             // A later leader's lease may still be valid, and may have a longer ttl.
             self.term.get_or_insert_default().ttl = recorded_ttl.max(request.ttl);
         } else if self.lost_at.map(millis) == restore.ends_parking {
@@ -196,7 +192,7 @@ impl GroupKeys {
     /// Whether the lease was only taken back, for a term before the one with this token.
     fn is_taken_back_before(&self, token: u64) -> bool {
         let Some((lease, term)) = self.lease.as_ref().zip(self.term.as_ref()) else { return false };
-        lease.holder == term.holder && self.kept == Some(term.token) && term.token < token
+        lease.holder == term.holder && self.taken_back == Some(term.token) && term.token < token
     }
 
     /// Whether the record has neither a later term nor the end of this one, and the lease is parked or is being taken back.

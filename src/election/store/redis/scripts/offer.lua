@@ -23,7 +23,7 @@ local function accepts_offer()
   if latest == token then return holder end
   -- On a server whose clock is behind, a smaller token can be that of a later term. Its win has cleared `lost_at`.
   if latest and (tonumber(latest) or 0) > tonumber(token) then return false end
-  if latest and not note_new_server(term_key, server, lost_at, server_millis()) then return false end
+  if latest and server and not note_new_server(term_key, server, lost_at, server_millis()) then return false end
 
   note_loss(term_key, {floor = tonumber(token), known_ttl = tonumber(known_ttl), is_ephemeral = is_ephemeral})
   -- The next term's saves must have larger versions.
@@ -34,4 +34,4 @@ end
 -- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
 if refused then return refused end
-if accepts_offer() then write_progress(term_key, token, saved, checkpoint, period) end
+if accepts_offer() then write_progress(term_key, nil, saved, checkpoint, period) end

@@ -22,7 +22,7 @@ local token = digits(caller.floor)
 -- Whether this holder has only taken the lease back for an earlier term, while the caller's own lease is valid.
 local function prevails_over(holder)
   local last = read_last_term(term_key)
-  return not has_lapsed and last.holder == holder and last.kept == last.token
+  return not has_lapsed and last.holder == holder and last.taken_back == last.token
     and (tonumber(last.token) or math.huge) < caller.floor
 end
 
@@ -74,7 +74,7 @@ record_lease(term_key, caller, now)
 local lost_at = last.lost_at
 if has_lapsed then
   -- A later leader's lease may still be valid, and may have a longer ttl.
-  redis.call('HSET', term_key, 'kept', token, 'ttl', digits(math.max(caller.ttl, tonumber(last.ttl) or 0)))
+  redis.call('HSET', term_key, 'taken_back', token, 'ttl', digits(math.max(caller.ttl, tonumber(last.ttl) or 0)))
 elseif lost_at == parking then
   redis.call('HDEL', term_key, 'lost_at')
   lost_at = false

@@ -126,6 +126,7 @@ mod tests {
             rank: Rank::DEFAULT,
             after_outage: false,
             seen_ttl: Duration::ZERO,
+            late_after: None,
         };
         let acquire = LeaseOperation::new(&Group::new("shop").expect("a good name"), action.into());
 

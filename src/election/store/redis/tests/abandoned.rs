@@ -18,6 +18,7 @@ const ATTEMPT: Action = Action::Acquire {
     rank: Rank::DEFAULT,
     after_outage: false,
     seen_ttl: Duration::ZERO,
+    late_after: None,
 };
 const RELEASE: Action = Action::Release { token: 42 };
 

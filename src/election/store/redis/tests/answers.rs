@@ -115,6 +115,7 @@ fn action() -> impl Strategy<Value = Action> {
                 rank: Rank::DEFAULT,
                 after_outage: false,
                 seen_ttl: Duration::ZERO,
+                late_after: None,
             },
             Action::Renew { token: 42 },
             Action::Release { token: 42 },

@@ -23,6 +23,7 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
         rank: Rank::DEFAULT,
         after_outage: false,
         seen_ttl: Duration::ZERO,
+        late_after: None,
     });
     let bytes = command(&acquire).arg("ephemeral").get_packed_command();
     let send = |bytes: &[u8]| {

@@ -12,6 +12,7 @@ const ACQUIRES: Action = Action::Acquire {
     rank: Rank::DEFAULT,
     after_outage: false,
     seen_ttl: Duration::ZERO,
+    late_after: None,
 };
 const RENEWS: Action = Action::Renew { token: 42 };
 const RELEASES: Action = Action::Release { token: 42 };
@@ -44,7 +45,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (
             operation(ACQUIRES),
             script!("acquire.lua"),
-            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "5000", "", "", "0"][..],
+            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "5000", "", "", ""][..],
         ),
         (operation(RENEWS), script!("renew.lua"), &["me", "42", "5000"]),
         (operation(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),
@@ -52,7 +53,7 @@ fn the_arguments_are_in_the_order_of_the_scripts() {
         (
             strict(ACQUIRES),
             script!("acquire.lua"),
-            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "7000", "7000", "3", "0"],
+            &["me", "5000", "41", "7", RANK, "6000", "", "example", "election", "7000", "7000", "3", ""],
         ),
         (strict(RENEWS), script!("renew.lua"), &["me", "42", "5000", "7000", "3"]),
         (strict(RELEASES), script!("release.lua"), &["me", "42", "1", "unused"]),

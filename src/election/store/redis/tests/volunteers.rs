@@ -18,6 +18,7 @@ const ACQUIRE: Action = Action::Acquire {
     rank: Rank::DEFAULT,
     after_outage: false,
     seen_ttl: Duration::ZERO,
+    late_after: None,
 };
 
 fn send(session: &mut dyn Session, operation: LeaseOperation) -> Answer {

@@ -36,13 +36,10 @@ local function wait_for_running_job(term_key, caller, last, now)
   local expired_at = tonumber(last['until']) or 0
   if expired_at == 0 or expired_at > now or last.holder == caller.id or last.waited == last['until'] then return end
 
-  -- A standby times its attempt for the expiry, though not for a shard. A late one has hung in an outage without failing.
-  local ttl = tonumber(last.ttl) or 0
-  local drift = math.min(ttl, caller.wait) / 50
-  local is_timed = caller.kind ~= 'shards' and caller.floor == tonumber(last.token)
-  local is_late = is_timed and now > expired_at + caller.jitter + drift + LATE_ATTEMPT_MS
+  -- A late attempt has hung in an outage without failing.
+  local is_late = caller.late_after and now > expired_at + caller.late_after
   if caller.after_outage or is_late then
-    last['until'] = digits(now + math.min(math.floor(ttl / 4), LONGEST_TAKE_BACK_MS))
+    last['until'] = digits(now + math.min(math.floor((tonumber(last.ttl) or 0) / 4), LONGEST_TAKE_BACK_MS))
   end
   last.waited = last['until']
   redis.call('HSET', term_key, 'until', last['until'], 'waited', last.waited)
@@ -104,6 +101,6 @@ local function acquire(lease, term_key, caller, holder)
   -- This comes last, so that a user who may not set the lease cannot park it.
   record_lease(term_key, caller, term.now_ms)
   local last = term.last
-  if last.lost_at or last.kept or last.waited then redis.call('HDEL', term_key, 'lost_at', 'kept', 'waited') end
+  if last.lost_at or last.taken_back or last.waited then redis.call('HDEL', term_key, 'lost_at', 'taken_back', 'waited') end
   return {'won', term.token, term.since, describe_data_set(data_set, true)}
 end

@@ -12,14 +12,15 @@ local function parse_version(saved)
   return tonumber(token) or 0, tonumber(number) or 0
 end
 
--- Whether the store lacks the checkpoint that `saved` describes, and has no newer one. `term_token` is the caller's.
+-- Whether the store lacks the checkpoint that `saved` describes, and has no newer one. `term_token` is the caller's if it
+-- holds the lease.
 local function lacks_checkpoint(term_key, saved, term_token)
-  local stored, kept = unpack(redis.call('HMGET', term_key, 'saved', 'kept'))
+  local stored, taken_back = unpack(redis.call('HMGET', term_key, 'saved', 'taken_back'))
   local stored_token, stored_number = parse_version(stored)
   local token, number = parse_version(saved)
   -- An operator has lowered the group's token, which must not block all later saves. But a lease that was taken back may
   -- really have had a successor.
-  if stored_token > tonumber(term_token) then return kept ~= term_token end
+  if term_token and stored_token > tonumber(term_token) then return taken_back ~= term_token end
   return stored_token < token or stored_token == token and stored_number < number
 end
 

@@ -8,7 +8,7 @@
 --   after_outage         whether its calls were failing a moment ago, sent as a '!' after the rank
 --   known_ttl (ms)       the longest ttl that it has, has seen or has configured
 --   longest, replicas    the longest ttl (ms) and the number of replicas of strict mode, or else nil, sent as empty strings
---   jitter (ms)          the longest random delay of its attempts
+--   late_after (ms)      how long after the lease's expiry its attempt is late, or else nil, sent as an empty string
 --   is_ephemeral         whether a missing record is a new group, sent as the word 'ephemeral' or not at all
 --
 -- `holder` is the lease's value: the leader's id.
@@ -19,7 +19,7 @@
 
 -- Returns the caller that a script's arguments describe.
 local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, kind, known_ttl, longest, replicas,
-  jitter, ephemeral)
+  late_after, ephemeral)
   local after_outage = rank:sub(-1) == '!'
   if after_outage then rank = rank:sub(1, -2) end
 
@@ -37,7 +37,7 @@ local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, k
     known_ttl = tonumber(known_ttl),
     longest = tonumber(longest),
     replicas = tonumber(replicas),
-    jitter = tonumber(jitter) or 0,
+    late_after = tonumber(late_after),
     is_ephemeral = ephemeral == 'ephemeral'
   }
 end
