@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
+use super::heartbeat::Heartbeat;
 use super::{DriverLink, Leadership, SharedState};
 use crate::base::{Instant, log, process_id};
 use crate::election::model::{
@@ -151,7 +152,7 @@ impl Leadership {
         self.shared.lock().period = Some(started_us);
     }
 
-    /// Calls a script that needs the lease. The time that it takes after the term is not the job's fault.
+    /// Calls a script that needs the lease. The time that it takes is not the job's fault, under a heartbeat or in a clean-up.
     fn call_as_holder(
         &self,
         link: &DriverLink,
@@ -159,7 +160,9 @@ impl Leadership {
         failed: impl Fn(CallError) -> Error,
     ) -> Result<JobAnswer, Error> {
         let began_at = Instant::now();
+        self.with_heartbeat(Heartbeat::call_began);
         let result = self.call_until_answered(link, script, failed);
+        self.with_heartbeat(Heartbeat::call_ended);
         let mut state = self.shared.lock();
         if let Some(ended_at) = state.ended_at {
             state.time_in_calls += began_at.max(ended_at).elapsed();

@@ -36,6 +36,8 @@ pub(crate) struct Heartbeat {
     /// When the sleep of the threads that have never called `alive()` ends.
     others_sleep_until: Option<Instant>,
     threads: JobThreads,
+    /// How many calls for the checkpoint are waiting for the store, and since when any has. That time is no silence.
+    calls: Option<(usize, Instant)>,
 }
 
 /// The threads that have run the leader work, or have called `alive()` or `sleep()`.
@@ -64,6 +66,7 @@ impl Heartbeat {
             last_sign: now,
             others_sleep_until: None,
             threads: JobThreads::None,
+            calls: None,
         }
     }
 
@@ -75,7 +78,24 @@ impl Heartbeat {
 
     /// The last sign of life, or the end of any sleep.
     pub(super) fn latest_sign(&self) -> Instant {
-        self.others_sleep_until.map_or(self.last_sign, |end| end.max(self.last_sign))
+        let last_sign = self.last_sign_without_calls();
+        self.others_sleep_until.map_or(last_sign, |end| end.max(last_sign))
+    }
+
+    /// The last sign of life, moved on by the time that calls have waited since.
+    fn last_sign_without_calls(&self) -> Instant {
+        let Some((_, since)) = self.calls else { return self.last_sign };
+        self.last_sign.max(self.last_sign.min(since) + since.elapsed())
+    }
+
+    /// Stops counting silence, until the call has ended.
+    pub(super) fn call_began(&mut self) {
+        self.calls.get_or_insert((0, Instant::now())).0 += 1;
+    }
+
+    pub(super) fn call_ended(&mut self) {
+        self.last_sign = self.last_sign_without_calls();
+        self.calls = self.calls.filter(|(count, _)| *count > 1).map(|(count, _)| (count - 1, Instant::now()));
     }
 
     /// Whether nothing but `on_promote` has ever been watched.

@@ -273,6 +273,31 @@ fn the_log_does_not_blame_a_job_that_waits_in_a_save() {
 }
 
 #[test]
+fn a_save_that_waits_for_redis_does_not_miss_the_heartbeat() {
+    const HEARTBEAT: Duration = Duration::from_secs(2);
+    let server = Server::start();
+    let link = Proxy::to(&server);
+    let (saved, results) = unbounded();
+    let leader = long_lease(&link.url(), "job").heartbeat(HEARTBEAT).lead({
+        let link = Arc::new(link);
+        move |term| {
+            link.refuse(true);
+            term.alive();
+            thread::scope(|scope| {
+                scope.spawn(|| {
+                    thread::sleep(HEARTBEAT + 500 * MS);
+                    link.refuse(false);
+                });
+                saved.send(term.save_checkpoint("1").and_then(|()| term.check()))
+            })?;
+            Ok(term.sleep(CAP)?)
+        }
+    });
+    let _leader = leader.start().expect("good options");
+    results.recv_timeout(CAP).expect("it returns").expect("the term has lasted");
+}
+
+#[test]
 fn a_warning_of_an_outage_is_followed_by_one_of_its_end() {
     in_own_process(|| {
         let (logged, server) = (warnings(), Server::start());
