@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
 use harness::electors::{
-    MS, builder, expect_listeners, follows, leads, long_lease, renews_now, side_by_side, store_at, term_of,
+    MS, builder, expect_listeners, follows, key_of, leads, long_lease, renews_now, side_by_side, store_at,
+    term_of,
 };
 use harness::replicas::ok;
 use harness::{CAP, Proxy, Reply, Server, eventually, wait_until};
@@ -12,6 +13,15 @@ use taskrunner::election::{Builder, Elector, Shards};
 
 const TTL: Duration = Duration::from_secs(3);
 const TEN_YEARS: Duration = Duration::from_secs(3650 * 24 * 3600);
+
+/// A server on which the groups have had a term, so that they get a leader at once. An ephemeral one accepts no offer.
+fn known_server() -> Server {
+    let server = Server::start();
+    for group in ["relay", "report"] {
+        server.command(&["HSET", &term_of(&key_of(group)), "token", "1"]);
+    }
+    server
+}
 
 fn flush(server: &mut Server) {
     ok(server, &["FLUSHALL"]);
@@ -35,8 +45,8 @@ fn first_read(elector: &Elector) -> Option<String> {
 #[test]
 fn a_checkpoint_survives_an_outage_that_ends_the_term() {
     side_by_side([false, true], |has_snapshot| {
-        let mut server = Server::start();
-        let former = builder(&server.url(), "relay").ttl(TTL).wait(CAP).start().expect("good options");
+        let mut server = known_server();
+        let former = builder(&server.plain_url(), "relay").ttl(TTL).wait(CAP).start().expect("good options");
         saves(&former, "old");
         if has_snapshot {
             ok(&server, &["SAVE"]);
@@ -55,8 +65,8 @@ fn a_checkpoint_survives_an_outage_that_ends_the_term() {
 #[test]
 fn a_drained_instance_puts_its_checkpoint_back() {
     side_by_side([Server::restart, flush], |lose| {
-        let mut server = Server::start();
-        let former = builder(&server.url(), "relay").ttl(TTL).start().expect("good options");
+        let mut server = known_server();
+        let former = builder(&server.plain_url(), "relay").ttl(TTL).start().expect("good options");
         saves(&former, "17");
         former.set_candidate(false).expect("it releases");
         lose(&mut server);
@@ -66,7 +76,7 @@ fn a_drained_instance_puts_its_checkpoint_back() {
 
 #[test]
 fn a_drained_instance_puts_the_checkpoint_of_its_shard_back() {
-    let mut server = Server::start();
+    let mut server = known_server();
     let (sender, read) = unbounded();
     let start = |url: &str| {
         let sender = sender.clone();
@@ -78,7 +88,7 @@ fn a_drained_instance_puts_the_checkpoint_of_its_shard_back() {
         });
         shards.start().expect("good options")
     };
-    let former = start(&server.url());
+    let former = start(&server.plain_url());
     assert_eq!(read.recv_timeout(CAP), Ok(None));
     former.set_candidate(false).expect("it releases");
 
@@ -90,24 +100,33 @@ fn a_drained_instance_puts_the_checkpoint_of_its_shard_back() {
 #[test]
 fn a_stop_after_a_flush_puts_the_checkpoint_back() {
     side_by_side([true, false], |is_candidate| {
-        let mut server = Server::start();
-        let former = long_lease(&server.url(), "relay").start().expect("good options");
+        let mut server = known_server();
+        let former = long_lease(&server.plain_url(), "relay").start().expect("good options");
         saves(&former, "17");
         former.set_candidate(is_candidate).expect("it releases");
         flush(&mut server);
         former.stop().expect("it releases");
-        let next = long_lease(&server.url(), "relay").start().expect("good options");
-        assert_eq!(first_read(&next).as_deref(), Some("17"));
+        assert_eq!(field(&server, &former, "checkpoint"), Reply::Text("17".into()));
     });
 }
 
 #[test]
-fn a_checkpoint_is_offered_only_until_another_term_begins() {
+fn on_an_ephemeral_server_a_stop_does_not_undo_a_flush() {
     let mut server = Server::start();
-    let former = builder(&server.url(), "relay").wait(50 * MS).start().expect("good options");
+    let former = long_lease(&server.url(), "relay").start().expect("good options");
+    saves(&former, "17");
+    flush(&mut server);
+    former.stop().expect("it releases");
+    assert_eq!(field(&server, &former, "checkpoint"), Reply::Nil);
+}
+
+#[test]
+fn a_checkpoint_is_offered_only_until_another_term_begins() {
+    let mut server = known_server();
+    let former = builder(&server.plain_url(), "relay").wait(50 * MS).start().expect("good options");
     saves(&former, "17");
     former.set_candidate(false).expect("it releases");
-    let next = long_lease(&server.url(), "relay").start().expect("good options");
+    let next = long_lease(&server.plain_url(), "relay").start().expect("good options");
     assert_eq!(follows(&former), next.id());
 
     flush(&mut server);
@@ -117,13 +136,13 @@ fn a_checkpoint_is_offered_only_until_another_term_begins() {
 
 #[test]
 fn an_offer_replaces_no_checkpoint_of_a_term_that_it_has_missed() {
-    let server = Server::start();
+    let server = known_server();
     let link = Proxy::to(&server);
-    let former = builder(&link.url(), "relay").wait(50 * MS).start().expect("good options");
+    let former = builder(&link.plain_url(), "relay").wait(50 * MS).start().expect("good options");
     saves(&former, "old");
     former.set_candidate(false).expect("it releases");
     link.hold();
-    let next = long_lease(&server.url(), "relay").start().expect("good options");
+    let next = long_lease(&server.plain_url(), "relay").start().expect("good options");
     saves(&next, "new");
 
     link.pass();
@@ -133,13 +152,13 @@ fn an_offer_replaces_no_checkpoint_of_a_term_that_it_has_missed() {
 
 #[test]
 fn after_a_loss_an_offer_does_not_lower_that_of_a_later_leader() {
-    let mut server = Server::start();
+    let mut server = known_server();
     let link = Proxy::to(&server);
-    let first = builder(&link.url(), "relay").wait(50 * MS).start().expect("good options");
+    let first = builder(&link.plain_url(), "relay").wait(50 * MS).start().expect("good options");
     saves(&first, "old");
     first.set_candidate(false).expect("it releases");
     link.hold();
-    let second = long_lease(&server.url(), "relay").start().expect("good options");
+    let second = long_lease(&server.plain_url(), "relay").start().expect("good options");
     saves(&second, "new");
     flush(&mut server);
     second.stop().expect("it releases");
@@ -151,8 +170,8 @@ fn after_a_loss_an_offer_does_not_lower_that_of_a_later_leader() {
 
 #[test]
 fn a_checkpoint_that_was_forgotten_stays_forgotten() {
-    let server = Server::start();
-    let former = builder(&server.url(), "relay").wait(50 * MS).start().expect("good options");
+    let server = known_server();
+    let former = builder(&server.plain_url(), "relay").wait(50 * MS).start().expect("good options");
     saves(&former, "17");
     former.set_candidate(false).expect("it releases");
     // What `forget` does to these fields.
@@ -175,8 +194,8 @@ fn wait_for_next_due(server: &Server, elector: &Elector) {
 #[test]
 fn a_completed_period_does_not_run_again_after_a_loss() {
     side_by_side([Server::restart, flush], |lose| {
-        let mut server = Server::start();
-        let (former, _runs) = every(builder(&server.url(), "report").ttl(TTL));
+        let mut server = known_server();
+        let (former, _runs) = every(builder(&server.plain_url(), "report").ttl(TTL));
         wait_until(|| field(&server, &former, "run") != Reply::Nil);
         former.set_candidate(false).expect("it releases");
 
@@ -190,13 +209,13 @@ fn a_completed_period_does_not_run_again_after_a_loss() {
 
 #[test]
 fn a_leader_that_has_only_read_of_a_completed_period_puts_it_back() {
-    let mut server = Server::start();
-    let (former, _runs) = every(long_lease(&server.url(), "report"));
+    let mut server = known_server();
+    let (former, _runs) = every(long_lease(&server.plain_url(), "report"));
     wait_until(|| field(&server, &former, "run") != Reply::Nil);
     former.stop().expect("it releases");
     expect_listeners(&mut server.admin(), former.key(), 0);
     server.command(&["HDEL", &term_of(former.key()), "next_due"]);
-    let (next, runs) = every(long_lease(&server.url(), "report"));
+    let (next, runs) = every(long_lease(&server.plain_url(), "report"));
     wait_for_next_due(&server, &next);
 
     flush(&mut server);

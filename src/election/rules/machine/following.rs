@@ -84,7 +84,8 @@ impl Following {
         // A stop waits, up to its deadline, while an attempt may have won a lease that must be released.
         let may_hold_lease = self.may_have_won || step.requests.is_acquiring();
         let is_ending = step.candidacy.is_stopping() && !may_hold_lease && !step.floor.is_being_raised();
-        // So it does for a last offer.
+        // So it does for a last offer. A request in flight carries one.
+        self.has_offered_at_stop |= step.candidacy.is_stopping() && !step.requests.is_idle();
         let is_offering = step.has_offer() && !(self.has_offered_at_stop && step.requests.is_idle());
         let can_stop = is_ending && !is_offering;
         if can_stop || step.candidacy.is_stop_overdue(step.now) {

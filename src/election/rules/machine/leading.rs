@@ -203,9 +203,8 @@ impl Leading {
                 Some(verified_at) => self.lease.verify_after(verified_at, step.timing),
                 None => self.lease.verify_by(step.now),
             },
-            // The store is back, perhaps without its data. A recent renewal postpones the check but does not replace
-            // it, because that renewal was sent before the reconnect.
-            Input::NotificationsRestored => self.lease.verify_after(self.lease.renewed_at, step.timing),
+            // The store is back, perhaps without its data.
+            Input::NotificationsRestored => self.lease.verify_after_reconnect(step.timing),
             // News of an earlier term, or an input that `Phase::handle` takes itself.
             _ => {}
         }

@@ -17,6 +17,8 @@ use crate::redis::CallError;
 
 /// A flapping connection causes about this many early renewals per ttl at most.
 const EARLY_RENEWALS_PER_TTL: u32 = 10;
+/// However long the ttl is, an early renewal that has failed is repeated this soon if the store is back.
+const RECHECK: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct OwnLease {
@@ -105,6 +107,14 @@ impl OwnLease {
     /// store.
     pub(super) fn verify_after(&mut self, previous: Instant, timing: &Timing) {
         self.verify_by(previous + timing.ttl / EARLY_RENEWALS_PER_TTL);
+    }
+
+    /// Plans an early renewal after a reconnect. A recent renewal postpones it, but does not replace it.
+    pub(super) fn verify_after_reconnect(&mut self, timing: &Timing) {
+        if let Some(failed_at) = self.verified_at.filter(|at| *at > self.renewed_at && self.is_in_doubt()) {
+            self.verify_by(failed_at + RECHECK);
+        }
+        self.verify_after(self.renewed_at, timing);
     }
 
     /// Plans the next request for `at`, and none before it.

@@ -131,6 +131,17 @@ fn in_an_outage_the_offer_is_repeated_sooner_than_the_standbys_wait() {
 fn a_stop_makes_one_last_offer() {
     let mut scene = drained_with_progress();
     scene.at(110, Input::Stop, &["look"]).answer(120, not_sent(), &["failed connect: oh", "done", "stopped"]);
+
+    let mut scene = drained_with_progress();
+    scene.wakes(125, &["look"]).at(130, Input::Stop, &["shorten to 630"]);
+    scene.answer(140, Ok(Answer::Vacant), &["done", "stopped"]);
+}
+
+#[test]
+fn a_leader_with_a_long_ttl_verifies_its_lease_soon_after_a_restart() {
+    let mut scene = leading(Timing { ttl: Duration::from_secs(600), ..TIMING });
+    scene.at(3000, Input::NotificationsLost, &["renew 7 by 5000"]).answer(3010, not_sent(), &[]);
+    scene.at(3200, Input::NotificationsRestored, &[]).wakes(3500, &["renew 7 by 5500"]);
 }
 
 #[test]

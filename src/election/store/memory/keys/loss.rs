@@ -74,7 +74,6 @@ impl GroupKeys {
             None => {}
         }
         self.note_loss(offer.token, known_ttl, server);
-        self.floor = self.floor.max(Some(offer.token));
         self.write_progress(offer, None);
     }
 

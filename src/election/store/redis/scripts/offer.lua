@@ -17,17 +17,17 @@ local ARGV = {unpack(ARGV, 6)}
 
 -- Whether the record is that of the caller's term, or may have lost that term.
 local function accepts_offer()
-  local latest, holder, floor, server, lost_at =
-    unpack(redis.call('HMGET', term_key, 'token', 'holder', 'floor', 'server', 'lost_at'))
+  local latest, holder, server, lost_at =
+    unpack(redis.call('HMGET', term_key, 'token', 'holder', 'server', 'lost_at'))
+  if is_ephemeral and not latest then return false end
   -- A record without a holder was forgotten.
   if latest == token then return holder end
   -- On a server whose clock is behind, a smaller token can be that of a later term. Its win has cleared `lost_at`.
   if latest and (tonumber(latest) or 0) > tonumber(token) then return false end
   if latest and server and not note_new_server(term_key, server, lost_at, server_millis()) then return false end
 
-  note_loss(term_key, {floor = tonumber(token), known_ttl = tonumber(known_ttl), is_ephemeral = is_ephemeral})
-  -- The next term's saves must have larger versions.
-  if (tonumber(floor) or 0) < tonumber(token) then redis.call('HSET', term_key, 'floor', token) end
+  -- This also raises the floor, so that the next term's saves have larger versions.
+  note_loss(term_key, {floor = tonumber(token), known_ttl = tonumber(known_ttl)})
   return true
 end
 
