@@ -228,6 +228,10 @@ impl ScheduledJob {
                 self.failed_calls = None;
                 return Some(value);
             }
+            // Redis has lost a term that is still valid, and the next renewal restores it.
+            Err(error) if error.kind() == ErrorKind::NotLeading && leadership.is_valid() => {
+                leadership.group().map_or(error, |group| Error::term_unknown(group.name()))
+            }
             Err(error) => error,
         };
 
