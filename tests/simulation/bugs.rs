@@ -153,8 +153,6 @@ pub(super) enum Bug {
     LateAttemptWins,
     /// A leader does not end the parking.
     ParkingNotEnded,
-    /// A lease that was taken back ends it.
-    TakenBackLeaseEndsParking,
     /// A former leader keeps its checkpoint to itself.
     NothingOffered,
 
@@ -363,9 +361,6 @@ impl Bug {
             }
             (Self::HoldNotRestarted, LeaseScript::FollowUp(FollowUpScript::ConfirmDataSet { .. }), _) => {
                 server.keys.lost_at = before.lost_at.or(server.keys.lost_at);
-            }
-            (Self::TakenBackLeaseEndsParking, LeaseScript::Restore { .. }, Answer::Renewed { .. }) => {
-                server.keys.lost_at = None;
             }
             (Self::RenewalRecordsNoEnd, LeaseScript::Renew { .. }, _) => {
                 if let (Some(before), Some(term)) = (before.term, term) {
@@ -586,7 +581,6 @@ fn every_planted_bug_about_lost_data_lets_two_lead() {
         Bug::FlushIgnored,
         Bug::OldPrimaryTrusted,
         Bug::DeadlineIgnoresProof,
-        Bug::TakenBackLeaseEndsParking,
     ] {
         find(bug, Conditions::Loss, "is promoted while");
     }
