@@ -11,6 +11,7 @@ use std::cell::Cell;
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
+use super::checkpoint::LONGEST_CALL;
 use crate::base::Instant;
 
 thread_local! {
@@ -36,8 +37,10 @@ pub(crate) struct Heartbeat {
     /// When the sleep of the threads that have never called `alive()` ends.
     others_sleep_until: Option<Instant>,
     threads: JobThreads,
-    /// How many calls for the checkpoint are waiting for the store, and since when any has. That time is no silence.
+    /// How many calls for the checkpoint are waiting for the store, and since when any has.
     calls: Option<(usize, Instant)>,
+    /// How long earlier calls have waited since the last sign of life.
+    time_in_calls: Duration,
 }
 
 /// The threads that have run the leader work, or have called `alive()` or `sleep()`.
@@ -67,6 +70,7 @@ impl Heartbeat {
             others_sleep_until: None,
             threads: JobThreads::None,
             calls: None,
+            time_in_calls: Duration::ZERO,
         }
     }
 
@@ -82,19 +86,29 @@ impl Heartbeat {
         self.others_sleep_until.map_or(last_sign, |end| end.max(last_sign))
     }
 
-    /// The last sign of life, moved on by the time that calls have waited since.
+    /// The last sign of life, moved on by the time that calls have waited since. That is excused only up to the length of
+    /// one call, so that a job which repeats a failing call still counts as hung.
     fn last_sign_without_calls(&self) -> Instant {
-        let Some((_, since)) = self.calls else { return self.last_sign };
-        self.last_sign.max(self.last_sign.min(since) + since.elapsed())
+        self.last_sign + self.time_in_calls().min(LONGEST_CALL)
     }
 
-    /// Stops counting silence, until the call has ended.
+    fn time_in_calls(&self) -> Duration {
+        self.time_in_calls
+            + self.calls.map_or(Duration::ZERO, |(_, since)| since.max(self.last_sign).elapsed())
+    }
+
+    fn note_sign(&mut self, at: Instant) {
+        // `max` keeps the end of a sleep that is still going on.
+        self.last_sign = self.last_sign.max(at);
+        self.time_in_calls = Duration::ZERO;
+    }
+
     pub(super) fn call_began(&mut self) {
         self.calls.get_or_insert((0, Instant::now())).0 += 1;
     }
 
     pub(super) fn call_ended(&mut self) {
-        self.last_sign = self.last_sign_without_calls();
+        self.time_in_calls = self.time_in_calls();
         self.calls = self.calls.filter(|(count, _)| *count > 1).map(|(count, _)| (count - 1, Instant::now()));
     }
 
@@ -109,7 +123,7 @@ impl Heartbeat {
         // `elapsed()` is zero for a time in the future, so a sleep that is still going on is recent, too.
         let is_recent = |at: Instant| at.elapsed() < max_silence;
         let is_watched = self.alive_at().is_some();
-        let is_silent = !is_recent(self.last_sign);
+        let is_silent = !is_recent(self.last_sign_without_calls());
 
         // If only one thread is known, the sleeper is the job itself, even if it has never called `alive()`.
         let has_several_threads = self.threads == JobThreads::Several;
@@ -145,8 +159,7 @@ impl Heartbeat {
 
     /// A sign of life that, unlike `alive()`, does not start the watch.
     pub(crate) fn progress(&mut self) {
-        // `max` keeps the end of a sleep that is still going on.
-        self.last_sign = self.last_sign.max(Instant::now());
+        self.note_sign(Instant::now());
     }
 
     /// Counts a sleep of the calling thread as a sign of life until `end`.
@@ -156,7 +169,7 @@ impl Heartbeat {
     pub(super) fn note_sleep(&mut self, end: Instant) {
         self.count_calling_thread();
         if HAS_CALLED_ALIVE.get() {
-            self.last_sign = self.last_sign.max(end);
+            self.note_sign(end);
         } else {
             self.others_sleep_until = self.others_sleep_until.max(Some(end));
         }
@@ -299,6 +312,19 @@ mod tests {
 
         heartbeat.set_in_on_promote(false);
         assert_eq!(heartbeat.alive_at(), None);
+    }
+
+    #[test]
+    fn calls_excuse_no_more_silence_than_one_call_takes() {
+        let mut heartbeat = Heartbeat::watched(LONG_AGO);
+        heartbeat.time_in_calls = MINUTE;
+        heartbeat.call_began();
+        assert_eq!(heartbeat.alive_at(), Some(LONG_AGO + LONGEST_CALL));
+        heartbeat.call_ended();
+        assert_eq!(heartbeat.alive_at(), Some(LONG_AGO + LONGEST_CALL));
+
+        heartbeat.progress();
+        assert!(heartbeat.alive_at().expect("it is watched") <= Instant::now());
     }
 
     #[test]

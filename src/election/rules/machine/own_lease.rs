@@ -111,7 +111,7 @@ impl OwnLease {
 
     /// Plans an early renewal after a reconnect. A recent renewal postpones it, but does not replace it.
     pub(super) fn verify_after_reconnect(&mut self, timing: &Timing) {
-        if let Some(failed_at) = self.verified_at.filter(|at| *at > self.renewed_at && self.is_in_doubt()) {
+        if let Some(failed_at) = self.verified_at.filter(|at| *at > self.renewed_at) {
             self.verify_by(failed_at + RECHECK);
         }
         self.verify_after(self.renewed_at, timing);

@@ -23,6 +23,7 @@ local function accepts_offer()
   -- A record without a holder was forgotten.
   if latest == token then return holder end
   -- On a server whose clock is behind, a smaller token can be that of a later term. Its win has cleared `lost_at`.
+  -- Without INFO the record names no server, and that term cannot be told from one in an old snapshot.
   if latest and (tonumber(latest) or 0) > tonumber(token) then return false end
   if latest and server and not note_new_server(term_key, server, lost_at, server_millis()) then return false end
 
