@@ -7,10 +7,12 @@ use redis::{Value, cmd};
 use super::{ScheduleStore, not_read};
 use crate::election::store::handover::LedPeriod;
 use crate::runner::error::Error;
-use crate::runner::store::reply::{decode, text};
+use crate::runner::store::reply::{decode, text, unsigned};
 use crate::runner::store::{Script, script};
 
 const PROBE_STORED: Script = script!("schedules/probe_stored");
+/// The time of a loss moves to the second of these fields when the leader ends the parking.
+const LOSS_FIELDS: [&str; 2] = ["lost_at", "last_loss"];
 
 /// The state of a queue's stored schedules at one time.
 #[derive(Clone, Default)]
@@ -22,7 +24,7 @@ pub(crate) struct StoredProbe {
     /// The tokens of the group's last terms.
     tokens: Vec<String>,
     /// When the election last noticed that the group's record may have lost a term.
-    lost_at: Option<String>,
+    lost_at: Option<u64>,
     /// On a cluster, how often the connections to the queue's node were interrupted.
     interruptions: u64,
 }
@@ -34,7 +36,7 @@ impl StoredProbe {
     /// back. On a cluster those can be on another node, so an interruption counts too if no schedule is left.
     pub(crate) fn shows_loss_since(&self, earlier: &Self) -> bool {
         let has_vanished = earlier.sample.is_some() && self.sample != earlier.sample;
-        let was_restored = self.lost_at.is_some() && self.lost_at != earlier.lost_at;
+        let was_restored = self.lost_at > earlier.lost_at;
         let knows_terms = !was_restored && self.tokens.iter().any(|token| earlier.tokens.contains(token));
         let may_have_restarted = self.sample.is_none() && self.interruptions != earlier.interruptions;
         has_vanished && (!knows_terms || may_have_restarted)
@@ -56,12 +58,13 @@ impl ScheduleStore<'_> {
         let reply = self.session.connection.send_within(limit, &keys[0], &eval);
         let (sample, damaged_key) = reply.and_then(decode).map_err(|error| not_read(&keys[0], error))?;
 
-        let read_terms = cmd("HMGET").arg(term_key).arg(LedPeriod::fields()).arg("lost_at").take();
+        let read_terms = cmd("HMGET").arg(term_key).arg(LedPeriod::fields()).arg(&LOSS_FIELDS).take();
         let reply = self.session.connection.send_within(limit, term_key, &read_terms);
         let mut terms: Vec<Value> = reply
             .and_then(decode)
             .map_err(|error| Error::call(format!("read the terms in {term_key:?}"), error))?;
-        let lost_at = terms.pop().and_then(|value| Some(text(&value)?.to_string()));
+        let lost_at =
+            terms.drain(terms.len().saturating_sub(LOSS_FIELDS.len())..).filter_map(|at| unsigned(&at)).max();
         let tokens =
             terms.iter().filter_map(|term| Some(text(term)?.split_once(' ')?.0.to_owned())).collect();
 

@@ -76,6 +76,7 @@ if has_lapsed then
   -- A later leader's lease may still be valid, and may have a longer ttl.
   redis.call('HSET', term_key, 'taken_back', token, 'ttl', digits(math.max(caller.ttl, tonumber(last.ttl) or 0)))
 elseif lost_at == parking then
+  redis.call('HSET', term_key, 'last_loss', lost_at)
   redis.call('HDEL', term_key, 'lost_at')
   lost_at = false
 end
