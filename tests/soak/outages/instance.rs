@@ -5,6 +5,7 @@
 
 #[path = "../../../src/guide/examples/relay.rs"]
 #[allow(dead_code, reason = "an instance has its own output")]
+#[allow(clippy::duplicate_mod, reason = "this file is also built by itself, against the last release")]
 mod program;
 
 use std::fs::File;

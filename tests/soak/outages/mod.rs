@@ -110,15 +110,15 @@ fn run_group(build: Build, kind: Kind, longest: Duration, seed: u64, outages: us
         let before = progress(folder, unix_us());
         let began_at = unix_us();
         if kind == Kind::Hang {
-            server.freeze()
+            server.freeze();
         } else {
-            server.kill()
+            server.kill();
         }
         thread::sleep(longest.mul_f64(random.random()));
         if kind == Kind::Hang {
-            server.thaw()
+            server.thaw();
         } else {
-            server.restart()
+            server.restart();
         }
         let back_at = unix_us();
 
