@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use super::heartbeat::Heartbeat;
+use super::heartbeat::{Heartbeat, LONGEST_CALL};
 use super::{DriverLink, Leadership, SharedState};
 use crate::base::{Instant, log, process_id};
 use crate::election::model::{
@@ -18,9 +18,7 @@ use crate::redis::{CallError, ErrorClass};
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// For how long a call is repeated while the lease is held. That outlasts a restart or a planned failover.
-const RETRY_LIMIT: Duration = Duration::from_secs(5);
-/// How long a call can take with all its repeats.
-pub(super) const LONGEST_CALL: Duration = RETRY_LIMIT.saturating_add(CALL_LIMIT);
+const RETRY_LIMIT: Duration = LONGEST_CALL.saturating_sub(CALL_LIMIT);
 /// The pause before a repeat doubles, from the first of these to the second.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
 const LONGEST_PAUSE: Duration = Duration::from_millis(250);

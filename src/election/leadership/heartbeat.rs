@@ -11,8 +11,10 @@ use std::cell::Cell;
 use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use super::checkpoint::LONGEST_CALL;
 use crate::base::Instant;
+
+/// How long a call for the checkpoint can take with all its repeats.
+pub(super) const LONGEST_CALL: Duration = Duration::from_secs(7);
 
 thread_local! {
     /// Whether this thread has ever called `alive()`, and so is known to belong to a job. [`Heartbeat::note_sleep`]

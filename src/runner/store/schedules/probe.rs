@@ -11,7 +11,7 @@ use crate::runner::store::reply::{decode, text, unsigned};
 use crate::runner::store::{Script, script};
 
 const PROBE_STORED: Script = script!("schedules/probe_stored");
-/// The time of a loss moves to the second of these fields when the leader ends the parking.
+/// The first of these fields lasts only while the lease is parked.
 const LOSS_FIELDS: [&str; 2] = ["lost_at", "last_loss"];
 
 /// The state of a queue's stored schedules at one time.

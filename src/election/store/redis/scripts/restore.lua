@@ -72,11 +72,11 @@ redis.call('SET', lease, caller.id, 'PX', caller.ttl)
 record_lease(term_key, caller, now)
 
 local lost_at = last.lost_at
+if lost_at or last.token ~= token then redis.call('HSET', term_key, 'last_loss', digits(now)) end
 if has_lapsed then
   -- A later leader's lease may still be valid, and may have a longer ttl.
   redis.call('HSET', term_key, 'taken_back', token, 'ttl', digits(math.max(caller.ttl, tonumber(last.ttl) or 0)))
 elseif lost_at == parking then
-  redis.call('HSET', term_key, 'last_loss', lost_at)
   redis.call('HDEL', term_key, 'lost_at')
   lost_at = false
 end

@@ -6,7 +6,7 @@
 --   server    the id of the server on which that was recorded
 --   lost_at   the latest time at which the term key may itself have lost a term. A win deletes it. So does a leader whose
 --             deadline has never lapsed, since no other lease can then be valid.
---   last_loss the `lost_at` that a leader has deleted last. It parks nothing, and tells others that data may be gone.
+--   last_loss when a leader last put its term back, or confirmed it after a loss. It parks nothing.
 --   taken_back
 --             the token of a term whose job has taken the lease back after its deadline
 --   waited    the value of `until` after which that job has had its time to do so
