@@ -40,7 +40,7 @@ exceptions! {
     REPEATED_FOLLOW_UP = "failover.md": "the task runs again and adds them";
     REPEATED_FINAL_TASK = "failover.md": "Members and the final task";
     INTERRUPTED_MOVE = "failover.md": "A failover of either primary during a move can lose any key of the slot";
-    UNSTORED_RESULT = "schedulers.md": "if its result has not reached Redis";
-    LOST_RESULT = "schedulers.md": "or if Redis loses that result";
+    UNSTORED_RESULT = "schedulers.md": "if its process dies before Redis has the result";
+    LOST_RESULT = "schedulers.md": "if Redis loses the result and no running instance knows it";
     RECENT_FAILURES = "problems.md": "must last a minute, and twice as long as the failed one";
 }
