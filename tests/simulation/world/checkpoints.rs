@@ -1,8 +1,9 @@
 //! A confirmed checkpoint never goes back, unless the primary loses it and no instance puts it back. Where only outages
 //! strike, an instance that knows it is always alive, so no term may read an older one.
 //!
-//! A job reads the checkpoint when its term begins, and saves one after each renewal and when it returns. Each value is
-//! the next number of a counter, which gives their true order. A copy of each save arrives again after later ones.
+//! A job reads the checkpoint when its term begins, and saves one after each renewal and when it returns. The values
+//! have the true order of their terms, and then of their saves. So a job that has taken its lease back after a loss saves
+//! nothing newer than a later term has. A copy of each save arrives again after later ones.
 //!
 //! These calls take no time, and every failover counts as a possible loss. Tests on real servers cover the wait for replicas.
 
@@ -19,16 +20,31 @@ use crate::election::model::{
 
 /// How many saves overtake the copy of an earlier one.
 const OVERTAKING_SAVES: usize = 2;
+/// More saves than any world has.
+const VALUES_PER_TERM: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Checkpoints {
-    counter: u64,
+    /// The instance and the token of each term that has used the checkpoint, oldest first.
+    terms: Vec<(usize, u64)>,
+    saves: u64,
     /// The primary must have this value or a later one.
     due: u64,
-    /// The last value that was confirmed.
+    /// The newest value that was confirmed.
     confirmed: u64,
     /// The copies of the latest saves, oldest first.
     late: VecDeque<LeaseOperation>,
+}
+
+impl Checkpoints {
+    fn next_value(&mut self, who: usize, token: u64) -> u64 {
+        let term = self.terms.iter().rposition(|term| *term == (who, token)).unwrap_or_else(|| {
+            self.terms.push((who, token));
+            self.terms.len() - 1
+        });
+        self.saves += 1;
+        term as u64 * VALUES_PER_TERM + self.saves
+    }
 }
 
 fn value_of(checkpoint: Option<&Checkpoint>) -> u64 {
@@ -42,12 +58,11 @@ impl<C: Chance> World<'_, C> {
         if !self.checks_token(who) || self.checker.may_repeat_tokens() {
             return;
         }
+        let number = self.checkpoints.next_value(who, token);
         if self.instances[who].checkpoint.of_term(token).is_none() && !self.read_checkpoint(who, token) {
             return;
         }
 
-        self.checkpoints.counter += 1;
-        let number = self.checkpoints.counter;
         let it = &mut self.instances[who];
         let (version, value) =
             (it.checkpoint.next_version(token), CheckpointValue(number.to_be_bytes().into()));
@@ -56,8 +71,8 @@ impl<C: Chance> World<'_, C> {
         if let Some(JobAnswer::Saved { at }) = self.call_primary(&save) {
             let saved = Checkpoint { version, saved_at: at, value };
             self.instances[who].checkpoint.note(token, Some(Arc::new(saved)));
-            self.checkpoints.due = number;
-            self.checkpoints.confirmed = number;
+            self.checkpoints.due = self.checkpoints.due.max(number);
+            self.checkpoints.confirmed = self.checkpoints.confirmed.max(number);
             self.checker.figures.checkpoints += 1;
         }
 
