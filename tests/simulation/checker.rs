@@ -16,7 +16,7 @@ pub(super) struct Checker {
     /// The highest token that a server has given.
     pub(super) last_token: u64,
     /// The last token under which an instance led.
-    last_term: u64,
+    pub(super) last_term: u64,
     /// Tokens may repeat if the term key was lost and the server's clock was set back.
     pub(super) term_lost: bool,
     pub(super) clock_back: bool,

@@ -31,21 +31,22 @@ impl<C: Chance> World<'_, C> {
         let shortly_after_expiry = self.checker.expired_at..self.checker.expired_at + SHORTEST_NOTICED_STALL;
         let is_unnoticed =
             outage.kind == FaultKind::Freeze && shortly_after_expiry.contains(&(outage.at + outage.lasts));
-        // A process that has stopped or is stopping has given up on its job.
-        for it in self
-            .instances
-            .iter()
-            .filter(|it| it.machine.is_some() && it.stopping.is_none() && it.work.is_some())
-        {
-            self.checker.holds(self.now, is_unnoticed, || {
-                format!("a second run begins beside that of {}, which could have kept its lease", it.id)
-            });
-        }
+        // The job of an earlier term has lost its lease already.
+        let Some(token) = self.running_jobs().find(|token| *token == self.checker.last_term) else { return };
+        self.checker.holds(self.now, is_unnoticed, || {
+            format!("a second run begins beside that of token {token}, which could have kept its lease")
+        });
+    }
+
+    /// The tokens of the jobs that run. A process that has stopped or is stopping has given up on its job.
+    fn running_jobs(&self) -> impl Iterator<Item = u64> {
+        let live = self.instances.iter().filter(|it| it.machine.is_some() && it.stopping.is_none());
+        live.filter_map(|it| Some(it.work.as_ref()?.token))
     }
 
     /// A term begins at once after a leader that has outlived the last outage, and otherwise after the parking.
     pub(super) fn check_time_without_job(&mut self, who: usize) {
-        let Some(outage) = self.last_outage() else { return };
+        let Some(outage) = self.last_outage().filter(|_| self.running_jobs().count() == 0) else { return };
         let back_at = outage.at + outage.lasts;
         let last_job_end = self.instances.iter().map(|it| it.free_at).max().unwrap_or(0);
         let gap = self.now.saturating_sub(back_at.max(last_job_end));

@@ -291,9 +291,9 @@ impl<C: Chance> World<'_, C> {
         let now = self.now;
         self.check_deadline(who, Some(until));
         self.check_may_contend(who);
+        self.check_no_second_run();
         self.checker.promoted(now, token);
         self.register.term_changed_at = now;
-        self.check_no_second_run();
         self.check_time_without_job(who);
         for other in (0..self.instances.len()).filter(|other| *other != who) {
             if self.instances[other].is_leader(now) {
