@@ -153,6 +153,11 @@ fn a_distant_backlog_beside_another_queue_is_fetched_over_two_connections() {
     let mut commands = server.monitor(CAP);
     let mut fetchers = HashSet::new();
     while fetchers.len() < 2 {
+        // The runner takes its fastest read for the distance. On a busy machine, a backlog's reads are all too slow for that.
+        for _ in 0..20 {
+            fill(&server.url(), "queue", 1);
+            assert_eq!(shares(&queues, 1), [0, 1, 0]);
+        }
         fill(&server.url(), "queue", 3000);
         assert_eq!(shares(&queues, 3000), [0, 3000, 0]);
         server.command(&["ECHO", "drained"]);
