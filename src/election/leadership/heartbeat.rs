@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use crate::base::Instant;
 
-/// How long a call for the checkpoint can take with all its repeats.
+/// How much silence calls for the checkpoint can excuse: one call with its repeats while Redis is unreachable.
 pub(super) const LONGEST_CALL: Duration = Duration::from_secs(7);
 
 thread_local! {
@@ -35,14 +35,32 @@ pub(crate) struct Heartbeat {
     /// Whether `every` is waiting for its next run.
     is_between_runs: bool,
     /// The latest sign of life. It is in the future while a thread that calls `alive()` sleeps.
-    last_sign: Instant,
+    last_sign: Sign,
     /// When the sleep of the threads that have never called `alive()` ends.
-    others_sleep_until: Option<Instant>,
+    others_sleep_until: Option<Sign>,
     threads: JobThreads,
     /// How many calls for the checkpoint are waiting for the store, and since when any has.
     calls: Option<(usize, Instant)>,
-    /// How long earlier calls have waited since the last sign of life.
+}
+
+/// A sign of life.
+#[derive(Clone, Copy)]
+struct Sign {
+    at: Instant,
+    /// How long finished calls for the checkpoint have waited since.
     time_in_calls: Duration,
+}
+
+impl Sign {
+    fn new(at: Instant) -> Self {
+        Self { at, time_in_calls: Duration::ZERO }
+    }
+
+    /// Adds the time of the calls that are still waiting.
+    fn with_calls(self, calls: Option<(usize, Instant)>) -> Self {
+        let waited = calls.map_or(Duration::ZERO, |(_, since)| since.max(self.at).elapsed());
+        Self { time_in_calls: self.time_in_calls + waited, ..self }
+    }
 }
 
 /// The threads that have run the leader work, or have called `alive()` or `sleep()`.
@@ -68,11 +86,10 @@ impl Heartbeat {
             is_done: false,
             awaits_start: false,
             is_between_runs: false,
-            last_sign: now,
+            last_sign: Sign::new(now),
             others_sleep_until: None,
             threads: JobThreads::None,
             calls: None,
-            time_in_calls: Duration::ZERO,
         }
     }
 
@@ -84,25 +101,19 @@ impl Heartbeat {
 
     /// The last sign of life, or the end of any sleep.
     pub(super) fn latest_sign(&self) -> Instant {
-        let last_sign = self.last_sign_without_calls();
-        self.others_sleep_until.map_or(last_sign, |end| end.max(last_sign))
+        let last_sign = self.silent_since(self.last_sign);
+        self.others_sleep_until.map_or(last_sign, |end| self.silent_since(end).max(last_sign))
     }
 
-    /// The last sign of life, moved on by the time that calls have waited since. That is excused only up to the length of
+    /// The time of a sign, moved on by the time that calls have waited since. That is excused only up to the length of
     /// one call, so that a job which repeats a failing call still counts as hung.
-    fn last_sign_without_calls(&self) -> Instant {
-        self.last_sign + self.time_in_calls().min(LONGEST_CALL)
-    }
-
-    fn time_in_calls(&self) -> Duration {
-        self.time_in_calls
-            + self.calls.map_or(Duration::ZERO, |(_, since)| since.max(self.last_sign).elapsed())
+    fn silent_since(&self, sign: Sign) -> Instant {
+        sign.at + sign.with_calls(self.calls).time_in_calls.min(LONGEST_CALL)
     }
 
     fn note_sign(&mut self, at: Instant) {
         // `max` keeps the end of a sleep that is still going on.
-        self.last_sign = self.last_sign.max(at);
-        self.time_in_calls = Duration::ZERO;
+        self.last_sign = Sign::new(self.last_sign.at.max(at));
     }
 
     pub(super) fn call_began(&mut self) {
@@ -110,7 +121,8 @@ impl Heartbeat {
     }
 
     pub(super) fn call_ended(&mut self) {
-        self.time_in_calls = self.time_in_calls();
+        self.last_sign = self.last_sign.with_calls(self.calls);
+        self.others_sleep_until = self.others_sleep_until.map(|end| end.with_calls(self.calls));
         self.calls = self.calls.filter(|(count, _)| *count > 1).map(|(count, _)| (count - 1, Instant::now()));
     }
 
@@ -125,11 +137,12 @@ impl Heartbeat {
         // `elapsed()` is zero for a time in the future, so a sleep that is still going on is recent, too.
         let is_recent = |at: Instant| at.elapsed() < max_silence;
         let is_watched = self.alive_at().is_some();
-        let is_silent = !is_recent(self.last_sign_without_calls());
+        let is_silent = !is_recent(self.silent_since(self.last_sign));
 
         // If only one thread is known, the sleeper is the job itself, even if it has never called `alive()`.
         let has_several_threads = self.threads == JobThreads::Several;
-        let another_thread_sleeps = has_several_threads && self.others_sleep_until.is_some_and(is_recent);
+        let another_thread_sleeps =
+            has_several_threads && self.others_sleep_until.is_some_and(|end| is_recent(end.at));
         is_watched && is_silent && another_thread_sleeps
     }
 
@@ -173,7 +186,8 @@ impl Heartbeat {
         if HAS_CALLED_ALIVE.get() {
             self.note_sign(end);
         } else {
-            self.others_sleep_until = self.others_sleep_until.max(Some(end));
+            self.others_sleep_until =
+                Some(Sign::new(self.others_sleep_until.map_or(end, |last| last.at.max(end))));
         }
     }
 
@@ -186,8 +200,8 @@ impl Heartbeat {
     /// Ends every sleep, as the end of the term does. The heartbeat goes on watching the clean-up.
     pub(super) fn term_ended(&mut self) {
         let now = Instant::now();
-        self.last_sign = self.last_sign.min(now);
-        self.others_sleep_until = self.others_sleep_until.map(|end| end.min(now));
+        self.last_sign.at = self.last_sign.at.min(now);
+        self.others_sleep_until = self.others_sleep_until.map(|end| Sign { at: end.at.min(now), ..end });
     }
 
     /// Notes that the leader work has returned. For any jobs that it has spawned, that is a sign of life.
@@ -319,7 +333,7 @@ mod tests {
     #[test]
     fn calls_excuse_no_more_silence_than_one_call_takes() {
         let mut heartbeat = Heartbeat::watched(LONG_AGO);
-        heartbeat.time_in_calls = MINUTE;
+        heartbeat.last_sign.time_in_calls = MINUTE;
         heartbeat.call_began();
         assert_eq!(heartbeat.alive_at(), Some(LONG_AGO + LONGEST_CALL));
         heartbeat.call_ended();
@@ -327,6 +341,18 @@ mod tests {
 
         heartbeat.progress();
         assert!(heartbeat.alive_at().expect("it is watched") <= Instant::now());
+    }
+
+    #[test]
+    fn a_call_is_excused_for_a_job_that_only_sleeps() {
+        let mut heartbeat = Heartbeat::watched(LONG_AGO);
+        let woke_at = LONG_AGO + LONGEST_CALL;
+        heartbeat.note_sleep(woke_at);
+        heartbeat.calls = Some((1, woke_at));
+        let waited = woke_at.elapsed().min(LONGEST_CALL);
+        assert!(heartbeat.alive_at() >= Some(woke_at + waited));
+        heartbeat.call_ended();
+        assert!(heartbeat.alive_at() >= Some(woke_at + waited));
     }
 
     #[test]
