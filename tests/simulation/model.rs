@@ -204,7 +204,7 @@ impl<'a> Pair<'a> {
             }
             _ => None,
         };
-        const FIELDS: [&str; 20] = [
+        const FIELDS: [&str; 21] = [
             "token",
             "holder",
             "attempt",
@@ -225,6 +225,7 @@ impl<'a> Pair<'a> {
             "run",
             "saved",
             "checkpoint",
+            "won_on",
         ];
         let command = [&["HMGET", self.group.term()], &FIELDS[..]].concat();
         let fields: Vec<_> = self
@@ -258,10 +259,12 @@ impl<'a> Pair<'a> {
                 .map(|replicas| CountedReplicas { replicas: replicas as u32, missing_since: millis(10) }),
         });
         // The model names a server by its data set.
-        let server = fields[12].as_deref().map(|id| match id {
-            "elsewhere" => id.into(),
-            _ => self.model.lineage.clone(),
-        });
+        let server = |field: usize| {
+            fields[field].as_deref().map(|id| match id {
+                "elsewhere" => id.into(),
+                _ => self.model.lineage.clone(),
+            })
+        };
         GroupKeys {
             checkpoint: fields[18]
                 .as_deref()
@@ -275,7 +278,8 @@ impl<'a> Pair<'a> {
             term,
             resign: number(8),
             floor: number(11),
-            server,
+            server: server(12),
+            won_on: server(20),
             lost_at: millis(13),
             ..GroupKeys::default()
         }
@@ -365,7 +369,10 @@ impl<'a> Pair<'a> {
                         "elsewhere",
                         "server",
                         "elsewhere",
+                        "won_on",
+                        "elsewhere",
                     ]);
+                    self.model.keys.won_on = Some("elsewhere".into());
                     self.model.keys.server = Some("elsewhere".into());
                 }
             }

@@ -259,6 +259,9 @@ impl Phase {
             && !matches!(request.action, Action::Renew { .. })
         {
             step.compare_with_floor(lease, request.sent_at);
+            if lease.holder != *step.id {
+                step.requests.note_other_holder(request.action, lease.token);
+            }
         }
 
         match self {

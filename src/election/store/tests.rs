@@ -189,6 +189,7 @@ fn contract(store: &TestStore<'_>) {
     an_instance_wins_its_own_lease_again_with_a_new_token(store);
     a_late_attempt_is_outdated(store);
     tokens_grow_up_to_the_largest_one(store);
+    a_lost_term_is_restored_after_the_floor_has_risen_to_its_token(store);
     a_lease_expires_after_its_ttl(store);
     without_a_lease_the_answer_is_vacant(store);
     a_leader_is_asked_to_resign_with_its_next_renewal(store);
@@ -373,6 +374,15 @@ fn tokens_grow_up_to_the_largest_one(store: &TestStore<'_>) {
     assert!(matches!(a.renew(token), Ok(Answer::Renewed { .. })));
     expect_refused(a.acquire_above(0), ErrorClass::Permanent);
     assert_eq!(expect_held(a.look()).token, Some(LONGEST_TOKEN), "nothing was written");
+}
+
+fn a_lost_term_is_restored_after_the_floor_has_risen_to_its_token(store: &TestStore<'_>) {
+    let group = group();
+    let (mut a, mut b) = (store.instance(&group, "a"), store.instance(&group, "b"));
+    expect_answer(b.act(Action::RaiseFloor { floor: 42 }), Answer::Recorded);
+    let restore =
+        Action::Restore { token: 42, attempt: 1, rank: Rank::DEFAULT, has_lapsed: false, ends_parking: None };
+    assert!(matches!(a.act(restore), Ok(Answer::Renewed { .. })));
 }
 
 fn a_lease_expires_after_its_ttl(store: &TestStore<'_>) {

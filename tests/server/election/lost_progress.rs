@@ -12,6 +12,8 @@ use harness::{CAP, Proxy, Reply, Server, eventually, wait_until};
 use taskrunner::election::{Builder, Elector, Shards};
 
 const TTL: Duration = Duration::from_secs(3);
+/// A token of the year 2223.
+const AHEAD: u64 = 8_000_000_000_000_000;
 const TEN_YEARS: Duration = Duration::from_secs(3650 * 24 * 3600);
 
 /// A server on which the groups have had a term, so that they get a leader at once. An ephemeral one accepts no offer.
@@ -166,6 +168,45 @@ fn after_a_loss_an_offer_does_not_lower_that_of_a_later_leader() {
     link.pass();
     server.runs_scripts(3);
     assert_eq!(field(&server, &first, "checkpoint"), Reply::Text("new".into()));
+}
+
+/// A server whose clock is behind gives its last token plus one. After a loss, that can be the same again, or less.
+#[test]
+fn an_offer_replaces_no_checkpoint_of_a_later_term_whose_token_has_not_grown() {
+    side_by_side([AHEAD, AHEAD - 5], |token_after_loss| {
+        let mut server = Server::start();
+        let term = term_of(&key_of("relay"));
+        server.command(&["HSET", &term, "token", &AHEAD.to_string()]);
+        let link = Proxy::to(&server);
+        let former = builder(&link.plain_url(), "relay").wait(50 * MS).start().expect("good options");
+        saves(&former, "older");
+        saves(&former, "old");
+        former.set_candidate(false).expect("it releases");
+        link.hold();
+        flush(&mut server);
+        server.command(&["HSET", &term, "token", &token_after_loss.to_string()]);
+        let next = long_lease(&server.plain_url(), "relay").start().expect("good options");
+        saves(&next, "new");
+        next.stop().expect("it releases");
+        // This is what any instance that has seen the former term records.
+        server.command(&["HSET", &term, "lost_at", "1"]);
+
+        link.pass();
+        server.runs_scripts(3);
+        assert_eq!(field(&server, &former, "checkpoint"), Reply::Text("new".into()));
+    });
+}
+
+/// A standby that has seen the lost term can raise an old snapshot's token to that term's, before the offer arrives.
+#[test]
+fn an_offer_is_taken_by_an_old_record_that_has_skipped_to_its_token() {
+    let server = known_server();
+    let former = builder(&server.plain_url(), "relay").wait(50 * MS).start().expect("good options");
+    saves(&former, "17");
+    former.set_candidate(false).expect("it releases");
+    let old_record = ["holder", "hold/earlier", "won_on", "elsewhere", "saved", "", "checkpoint", ""];
+    server.command(&[&["HSET", &term_of(former.key())], &old_record[..]].concat());
+    wait_until(|| field(&server, &former, "checkpoint") == Reply::Text("17".into()));
 }
 
 #[test]

@@ -259,7 +259,7 @@ fn of_a_group_one_small_key_stays_however_its_electors_end() {
             let terms: i64 = admin.command(&["HGET", key, "terms"]).text().parse().expect("a number");
             // A stall can end several terms in a row, which one more field counts.
             let unstable = admin.command(&["HEXISTS", key, "unstable"]).int();
-            assert_eq!(admin.command(&["HLEN", key]).int(), 10 + terms.min(50) + unstable, "{key}");
+            assert_eq!(admin.command(&["HLEN", key]).int(), 11 + terms.min(50) + unstable, "{key}");
         }
         sizes.push(keys.list().len());
     }

@@ -21,7 +21,7 @@ pub(super) struct Requests {
     pub(super) seen_ttl: Duration,
     /// Tells which release notifications are outdated. 0 before the first win.
     pub(super) last_won_token: u64,
-    /// The token of the last win, until the store has had an offer and has shown another term.
+    /// The token of the last win, until the store has had an offer and has shown a later term.
     pub(super) latest_term: Option<u64>,
     needs_intervention: bool,
 }
@@ -58,11 +58,6 @@ impl Requests {
         if let Ok(Answer::Held(lease)) = result {
             self.highest_token = self.highest_token.max(lease.token.unwrap_or(0));
             self.seen_ttl = lease.ttl.unwrap_or(self.seen_ttl);
-            let has_offered =
-                matches!(request.action, Action::Acquire { .. } | Action::Look | Action::Release { .. });
-            if has_offered && lease.token.is_some() && lease.token != self.latest_term {
-                self.latest_term = None;
-            }
         }
         self.needs_intervention = match result {
             // A lease without an expiry stays until somebody deletes it.
@@ -71,6 +66,15 @@ impl Requests {
             Err(error) => error.class() == ErrorClass::Permanent,
         };
         Some(request)
+    }
+
+    /// Ends the offers if this request has carried one, and has found a later term. That can have the same token if the
+    /// server's clock is behind. A smaller one is usually that of a job which has taken its lease back.
+    pub(super) fn note_other_holder(&mut self, action: Action, token: Option<u64>) {
+        let has_offered = matches!(action, Action::Acquire { .. } | Action::Look | Action::Release { .. });
+        if has_offered && token >= self.latest_term {
+            self.latest_term = None;
+        }
     }
 
     /// Stops waiting for the request in flight.

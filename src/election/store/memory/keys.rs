@@ -41,6 +41,8 @@ pub(crate) struct GroupKeys {
     pub(crate) floor: Option<u64>,
     /// The server on which the latest lease was recorded, a field of the term key.
     pub(crate) server: Option<DataSetId>,
+    /// The server on which the last term was won, a field of the term key.
+    pub(crate) won_on: Option<DataSetId>,
     /// The latest time at which the term key may have lost a term, one of its fields.
     pub(crate) lost_at: Option<Duration>,
     /// The token of a term whose job has taken the lease back after its deadline, a field of the term key.
@@ -137,9 +139,7 @@ impl GroupKeys {
     ) -> Result<ScriptReply, CallError> {
         let &LeaseOperation { ref id, ttl, strict, .. } = operation;
         let known_ttl = operation.known_ttl();
-        if let Some(offer) = operation.offer() {
-            self.take_offer(offer, known_ttl, server);
-        }
+        self.take_offer(operation, server);
         match operation.script {
             LeaseScript::Acquire { attempt, floor, wait, rank, after_outage, late_after, .. } => {
                 // A caller that finds the lease held becomes a standby. `record_standby` then sets the real lifetime.
@@ -227,6 +227,7 @@ impl GroupKeys {
         }
 
         self.begin_term(request, token, server);
+        self.won_on = Some(server.id.clone());
         (self.lost_at, self.taken_back, self.waited) = (None, None, None);
         // The caller reports a token that is far ahead of the server's time, which shows that a clock was once wrong.
         let ahead = Duration::from_micros(token.saturating_sub(server.time_us));
@@ -368,8 +369,8 @@ impl GroupKeys {
             // The leader still needs its token to renew during its clean-up.
             self.floor = Some(floor);
             self.resign = Some(token);
-        } else if self.lease.is_some() && last_token == 0 {
-            // If the term key was deleted, the floor may be the holder's token, which must not come back.
+        } else if last_token == 0 {
+            // The floor may be the token of a lost term, which only its leader may put back.
             self.floor = Some(floor);
         } else {
             self.skip_tokens(floor);

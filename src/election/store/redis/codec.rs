@@ -121,7 +121,8 @@ fn or_empty(number: Option<u64>) -> String {
 fn eval_after_offer(script: &str, operation: &LeaseOperation, arguments: impl ToRedisArgs) -> Cmd {
     let Some(offer) = operation.offer() else { return eval(script, &operation.group, arguments) };
     let script = format!("{}\n{script}", script!("offer.lua"));
-    eval(&script, &operation.group, (offer.token, millis(operation.known_ttl()), progress(offer), arguments))
+    let caller = (operation.id.as_str(), offer.token, millis(operation.known_ttl()));
+    eval(&script, &operation.group, (caller, progress(offer), arguments))
 }
 
 /// The `EVAL` of a script on the group's lease key and term key. Tuples and lists among the arguments are flattened, and

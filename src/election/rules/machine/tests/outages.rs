@@ -118,6 +118,21 @@ fn a_former_leader_offers_its_progress_every_half_ttl_until_it_sees_another_term
 }
 
 #[test]
+fn the_offers_end_at_another_term_with_the_same_token_but_not_at_an_earlier_one() {
+    let mut scene = drained_with_progress();
+    scene.wakes(125, &["look"]).answer(125, held("other", 7, 9000), &["leader other 7"]);
+    assert_eq!(scene.machine.latest_term(), None);
+
+    let mut scene = drained_with_progress();
+    scene.wakes(125, &["look"]).answer(
+        125,
+        held("other", 6, 9000),
+        &["6 is below 7", "leader other 6", "raise to 7 by 625"],
+    );
+    assert_eq!(scene.machine.latest_term(), Some(7));
+}
+
+#[test]
 fn in_an_outage_the_offer_is_repeated_sooner_than_the_standbys_wait() {
     let mut scene = drained_with_progress();
     scene.dice = 1.0;

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use super::{AcquireRequest, GroupKeys, Lease, ServerState};
 use crate::base::millis;
-use crate::election::model::{Answer, HIGHEST_FLOOR, HeldLease, Progress, ScriptReply, Strictness};
+use crate::election::model::{
+    Answer, HIGHEST_FLOOR, HeldLease, LeaseOperation, PARKED_PREFIX, Progress, ScriptReply, Strictness,
+};
 use crate::lua::constants::LONGEST_TAKE_BACK_MS;
 use crate::redis::CallError;
 
@@ -58,22 +60,20 @@ impl GroupKeys {
     }
 
     /// Puts back the progress that a former leader knows, if the record is that of its term or may have lost that term.
-    pub(super) fn take_offer(&mut self, offer: &Progress, known_ttl: Duration, server: ServerState<'_>) {
-        match self.term.as_ref().filter(|term| term.token > 0) {
-            Some(term) if term.token > offer.token => return,
-            // A record without a holder was forgotten.
-            Some(term) if term.token == offer.token && term.holder.as_str().is_empty() => return,
-            Some(term) if term.token == offer.token => return self.write_progress(offer, None),
-            Some(_) => {
-                self.note_new_server(server);
-                // On a server whose clock is behind, a smaller token can be that of a later term.
-                if self.server.is_some() && self.lost_at.is_none() {
+    pub(super) fn take_offer(&mut self, operation: &LeaseOperation, server: ServerState<'_>) {
+        let Some(offer) = operation.offer() else { return };
+        match &self.term {
+            // A record without a holder was forgotten. One with a marked holder has only skipped to this token.
+            Some(term) if term.token == offer.token && !term.holder.as_str().starts_with(PARKED_PREFIX) => {
+                if term.holder != operation.id {
                     return;
                 }
             }
-            None => {}
+            Some(term) if term.token > offer.token => return,
+            // On a server whose clock is behind, a later term can have a smaller token.
+            _ if self.won_on.as_ref() == Some(server.id) => return,
+            _ => self.note_loss(offer.token, operation.known_ttl(), server),
         }
-        self.note_loss(offer.token, known_ttl, server);
         self.write_progress(offer, None);
     }
 

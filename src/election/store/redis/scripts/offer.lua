@@ -1,31 +1,29 @@
 -- Goes before an attempt, a look or a release, in the same script. Puts back the progress that a former leader knows,
 -- unless another term has begun. So it is there before anybody can win the lease.
 -- KEYS: lease, term.
--- ARGV: the token of the caller's last term, its longest ttl (ms), the three fields of includes/progress.lua, and then the
--- arguments of the other script. The last of all is the word 'ephemeral' if a missing record is a new group.
+-- ARGV: id, the token of the caller's last term, its longest ttl (ms), the three fields of includes/progress.lua, and then
+-- the arguments of the other script. The last of all is the word 'ephemeral' if a missing record is a new group.
 -- Returns nothing, and the other script goes on.
---#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
+--#include "includes/held.lua"
 --#include "includes/loss.lua"
 --#include "includes/new_server.lua"
 --#include "includes/progress.lua"
 
 local _, term_key = unpack(KEYS)
-local token, known_ttl, saved, checkpoint, period = unpack(ARGV)
+local id, token, known_ttl, saved, checkpoint, period = unpack(ARGV)
 local is_ephemeral = ARGV[#ARGV] == 'ephemeral'
-local ARGV = {unpack(ARGV, 6)}
+local ARGV = {unpack(ARGV, 7)}
 
 -- Whether the record is that of the caller's term, or may have lost that term.
 local function accepts_offer()
-  local latest, holder, server, lost_at =
-    unpack(redis.call('HMGET', term_key, 'token', 'holder', 'server', 'lost_at'))
+  local latest, holder, won_on = unpack(redis.call('HMGET', term_key, 'token', 'holder', 'won_on'))
   if is_ephemeral and not latest then return false end
-  -- A record without a holder was forgotten.
-  if latest == token then return holder end
-  -- On a server whose clock is behind, a smaller token can be that of a later term. Its win has cleared `lost_at`.
-  -- Without INFO the record names no server, and that term cannot be told from one in an old snapshot.
+  -- A record without a holder was forgotten. One with a marked holder has only skipped to this token.
+  if latest == token and not (holder and is_parked(holder)) then return holder == id end
   if latest and (tonumber(latest) or 0) > tonumber(token) then return false end
-  if latest and server and not note_new_server(term_key, server, lost_at, server_millis()) then return false end
+  -- On a server whose clock is behind, a later term can have a smaller token. Without INFO, it looks like an old snapshot.
+  if won_on and won_on == identify_server() then return false end
 
   -- This also raises the floor, so that the next term's saves have larger versions.
   note_loss(term_key, {floor = tonumber(token), known_ttl = tonumber(known_ttl)})

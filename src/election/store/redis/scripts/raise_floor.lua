@@ -28,8 +28,8 @@ end
 if token and holder and holder == last_holder and not is_parked(holder) then
   -- The leader still needs its token to renew during its clean-up. Its release, or the next win, applies the floor.
   redis.call('HSET', term_key, 'floor', floor, 'resign', token)
-elseif holder and not token then
-  -- If the term key was deleted, the floor may be the holder's token. With that back, it could renew a term without a record.
+elseif not token then
+  -- The floor may be the token of a lost term. Its leader could neither restore nor offer to a record that has it.
   redis.call('HSET', term_key, 'floor', floor)
 else
   skip_tokens(term_key, floor, last_holder)

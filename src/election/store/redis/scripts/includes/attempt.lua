@@ -99,8 +99,8 @@ local function acquire(lease, term_key, caller, holder)
   if not has_won then return redis.error_reply('ERR another client took the lease during the script') end
 
   -- This comes last, so that a user who may not set the lease cannot park it.
-  record_lease(term_key, caller, term.now_ms)
-  local last = term.last
+  local server, last = record_lease(term_key, caller, term.now_ms), term.last
+  if server and server ~= last.won_on then redis.call('HSET', term_key, 'won_on', server) end
   if last.lost_at or last.taken_back or last.waited then redis.call('HDEL', term_key, 'lost_at', 'taken_back', 'waited') end
   return {'won', term.token, term.since, describe_data_set(data_set, true)}
 end

@@ -4,6 +4,7 @@
 -- These fields of the term key say for how long. Times are in ms.
 --   until     when the latest lease ends, or 0 after its release
 --   server    the id of the server on which that was recorded
+--   won_on    the id of the server on which the last term was won. No earlier term may offer it progress.
 --   lost_at   the latest time at which the term key may itself have lost a term. A win deletes it. So does a leader whose
 --             deadline has never lapsed, since no other lease can then be valid.
 --   last_loss when a leader last put its term back, or confirmed it after a loss. It parks nothing.
@@ -14,10 +15,11 @@
 --#include "new_server.lua"
 --#include "server_info.lua"
 
--- Records when the caller's new lease ends, and on which server. `note_loss` has already updated a recorded server.
+-- Records when the caller's new lease ends, and on which server, whose id it returns. `note_loss` has already updated a
+-- recorded server.
 local function record_lease(term_key, caller, now)
   redis.call('HSET', term_key, 'until', digits(now + caller.ttl))
-  if not redis.call('HMGET', term_key, 'server')[1] then record_server(term_key) end
+  return redis.call('HMGET', term_key, 'server')[1] or record_server(term_key)
 end
 
 -- Whether the server may have deleted a key without an expiry on its own, or with all the others. It does not

@@ -23,9 +23,11 @@ local function identify_server()
 end
 
 -- Records which server has the term key. Without that, a return to this state after a restart would go unnoticed.
+-- Returns its id, if it has one.
 local function record_server(term_key)
   local id = identify_server()
   if id then redis.call('HSET', term_key, 'server', id) end
+  return id
 end
 
 -- Takes the fields `server` and `lost_at`, and updates both if this is another server. Returns `lost_at`, or nil.
