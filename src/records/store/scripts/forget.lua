@@ -1,5 +1,5 @@
--- Deletes the record of a group or a shard, unless it is in use. What keeps a later term safe stays: the last fencing token,
--- what parks a lost lease, and the longest ttl and the counted replicas of strict mode.
+-- Deletes the record of a group or a shard, unless it is in use. What keeps a later term safe stays: the last fencing token
+-- and its floor, what parks a lost lease or refuses a late offer, and the longest ttl and the counted replicas of strict mode.
 -- KEYS: lease, term; for a group, also its membership record and its roster.
 -- ARGV: 1 if the lease key can have another program's value, which does not count as use.
 -- Returns 1, or 0 if it is in use.
@@ -18,7 +18,7 @@ local refused = check_write(term_key)
 if refused then return refused end
 if is_held() or membership and redis.call('PTTL', membership) ~= -2 then return 0 end
 
-local names = {'token', 'until', 'ttl', 'server', 'lost_at', 'longest', 'counted'}
+local names = {'token', 'floor', 'until', 'ttl', 'server', 'won_on', 'lost_at', 'longest', 'counted'}
 local values = redis.call('HMGET', term_key, unpack(names))
 local function keep()
   for at, name in ipairs(names) do

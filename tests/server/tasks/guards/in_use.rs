@@ -103,7 +103,7 @@ fn a_record_is_forgotten_only_if_unused_and_keeps_what_protects_later_terms() {
     let forget = |is_custom: &str| {
         redis.eval("records/store/scripts/forget.lua", "lease term membership roster", is_custom).int()
     };
-    redis.command("HSET term holder me token 5 longest 9000 counted 2");
+    redis.command("HSET term holder me token 5 floor 7 won_on here longest 9000 counted 2");
 
     redis.command("SET membership a");
     assert_eq!(forget("0"), 0);
@@ -116,5 +116,8 @@ fn a_record_is_forgotten_only_if_unused_and_keeps_what_protects_later_terms() {
     assert_eq!(forget("0"), 0);
     assert_eq!(forget("1"), 1);
 
-    assert_eq!(show(&redis.command("HMGET term holder token longest counted")), "[nil 5 9000 2]");
+    assert_eq!(
+        show(&redis.command("HMGET term holder token floor won_on longest counted")),
+        "[nil 5 7 here 9000 2]"
+    );
 }
