@@ -5,6 +5,9 @@
 //! have the true order of their terms, and then of their saves. So a job that has taken its lease back after a loss saves
 //! nothing newer than a later term has. A copy of each save arrives again after later ones.
 //!
+//! On a server whose clock is behind, a term can get a smaller token than an earlier one. Only that server knows their true
+//! order, so that term's saves are not promised on another.
+//!
 //! These calls take no time, and every failover counts as a possible loss. Tests on real servers cover the wait for replicas.
 
 use std::collections::VecDeque;
@@ -27,6 +30,8 @@ const VALUES_PER_TERM: u64 = 1_000_000;
 pub(super) struct Checkpoints {
     /// The instance and the token of each term that has used the checkpoint, oldest first.
     terms: Vec<(usize, u64)>,
+    /// The token of the last term that the primary has given, unless it may have lost data since.
+    pub(super) won_on_primary: Option<u64>,
     saves: u64,
     /// The primary must have this value or a later one.
     due: u64,
@@ -44,6 +49,12 @@ impl Checkpoints {
         });
         self.saves += 1;
         term as u64 * VALUES_PER_TERM + self.saves
+    }
+
+    /// Whether the primary can tell that this term comes after the earlier ones.
+    fn is_order_known(&self, who: usize, token: u64) -> bool {
+        let mut earlier_terms = self.terms.iter().take_while(|term| **term != (who, token));
+        self.won_on_primary == Some(token) || earlier_terms.all(|(_, earlier)| *earlier < token)
     }
 }
 
@@ -71,7 +82,9 @@ impl<C: Chance> World<'_, C> {
         if let Some(JobAnswer::Saved { at }) = self.call_primary(&save) {
             let saved = Checkpoint { version, saved_at: at, value };
             self.instances[who].checkpoint.note(token, Some(Arc::new(saved)));
-            self.checkpoints.due = self.checkpoints.due.max(number);
+            if self.checkpoints.is_order_known(who, token) {
+                self.checkpoints.due = self.checkpoints.due.max(number);
+            }
             self.checkpoints.confirmed = self.checkpoints.confirmed.max(number);
             self.checker.figures.checkpoints += 1;
         }
@@ -122,6 +135,7 @@ impl<C: Chance> World<'_, C> {
 
     /// Lowers what is due to what the primary still has.
     pub(super) fn note_checkpoint_loss(&mut self) {
+        self.checkpoints.won_on_primary = None;
         self.checkpoints.due = self.checkpoints.due.min(self.stored_checkpoint());
     }
 

@@ -26,7 +26,7 @@ impl<C: Chance> World<'_, C> {
             match after {
                 Some((_, Some(token))) if cause == Cause::Restored => self.checker.restored(token),
                 _ if cause == Cause::Outside && self.plan.conditions.has_old_data() => {}
-                _ => self.lease_won(&after),
+                _ => self.lease_won(node, &after),
             }
         }
         match ends {
@@ -100,7 +100,7 @@ impl<C: Chance> World<'_, C> {
         });
     }
 
-    pub(super) fn lease_won(&mut self, after: &Held) {
+    pub(super) fn lease_won(&mut self, node: usize, after: &Held) {
         let now = self.now;
         let Some((holder, token)) = after else { return };
         let Some(token) = *token else {
@@ -110,6 +110,9 @@ impl<C: Chance> World<'_, C> {
         };
         self.note(|| format!("server: {holder} wins token {token}"));
         self.checker.won(now, token);
+        if node == self.servers.primary {
+            self.checkpoints.won_on_primary = Some(token);
+        }
         if self.plan.conditions == Conditions::Calm
             && let Some(since) = self.checker.vacant_since
         {
