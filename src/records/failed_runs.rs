@@ -1,4 +1,4 @@
-//! The failed runs of one period of `every`, and the pause after them. Only a job with a `retry_backoff` records them.
+//! The failed runs of one period of `every`, and the pause after them.
 //!
 //! The field `failed_runs` is `COUNT LAST_START PAUSE_END HAS_RETRY`, with times in µs.
 

@@ -1,6 +1,7 @@
 //! What an instance keeps about its job from one term to the next.
 
 use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
 
 use super::period::Period;
 use super::warnings::PeriodWarnings;
@@ -9,12 +10,17 @@ use crate::election::{Error, Group, GroupAddress, MemoryStore, RedisStore, Retry
 use crate::jobs::run_log::RunLog;
 use crate::records::RunRecord;
 
+/// The default pause after a period's second failure. It doubles with each further one.
+const FIRST_PAUSE: Duration = Duration::from_secs(5);
+/// Not even a deploy of the fix ends a pause early.
+const LONGEST_PAUSE: Duration = Duration::from_secs(3 * 60);
+
 pub(super) struct EveryJob {
     store: JobStore,
     pub(super) group: Group,
     pub(super) period: Period,
     pub(super) address: GroupAddress,
-    /// Set when the elector starts.
+    /// The user's `retry_backoff`, if any. Set when the elector starts.
     pub(super) backoff: Arc<OnceLock<RetryBackoff>>,
     /// This instance's last successful run. The record may lack it, after an outage or a loss of data.
     pub(super) last_success: Mutex<Option<RunRecord>>,
@@ -47,6 +53,11 @@ impl EveryJob {
         }
     }
 
+    /// How long the group waits after this many failed runs of one period.
+    pub(super) fn pause_after(&self, failures: u32) -> Duration {
+        self.backoff.get().map_or_else(|| default_pause(failures), |backoff| backoff(failures))
+    }
+
     /// Each term opens its own log, so that a follower keeps no connection for it.
     pub(super) fn open_log(&self) -> Result<RunLog, Error> {
         match &self.store {
@@ -61,5 +72,22 @@ impl EveryJob {
             JobStore::Memory(store) if store.has_manual_clock() => Some(store),
             _ => None,
         }
+    }
+}
+
+/// The first failure may be that of one machine, so another tries at once.
+fn default_pause(failures: u32) -> Duration {
+    let Some(doublings) = failures.checked_sub(2) else { return Duration::ZERO };
+    FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(doublings)).min(LONGEST_PAUSE)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_default_pause_begins_with_the_second_failure_and_doubles_up_to_its_limit() {
+        let pauses = [1, 2, 3, 7, 8, u32::MAX].map(|failures| default_pause(failures).as_secs());
+        assert_eq!(pauses, [0, 5, 10, 160, 180, 180]);
     }
 }

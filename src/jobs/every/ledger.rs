@@ -109,7 +109,6 @@ impl<'a> Ledger<'a> {
         record: &RawRecord,
         updates: &mut Vec<Update>,
     ) -> Option<SystemTime> {
-        let backoff = self.job.backoff.get()?;
         let now = record.now();
         // A run's `due` would not do, since the instances have different periods during a deploy.
         let this_period = self.job.period.start_of(now)..self.job.period.end_of(now);
@@ -123,7 +122,7 @@ impl<'a> Ledger<'a> {
                 Some(failed) if failed.last_start == run.started_at => failed,
                 earlier => {
                     let count = earlier.map_or(1, |failed| failed.count.saturating_add(1));
-                    let pause = caught(|| backoff(count)).unwrap_or_else(|panic| {
+                    let pause = caught(|| self.job.pause_after(count)).unwrap_or_else(|panic| {
                         self.leadership.report(Error::panicked("retry_backoff", &panic));
                         Duration::ZERO
                     });

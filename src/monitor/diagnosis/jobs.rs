@@ -208,7 +208,7 @@ fn aftermath(status: &GroupStatus, failed: &RunRecord, last: &RunRecord) -> Stri
     text
 }
 
-/// The pause that the `retry_backoff` of `every` has set after this run.
+/// The pause that the backoff of `every` has set after this run.
 fn backoff_after(status: &GroupStatus, run: &RunRecord) -> Option<FailedRuns> {
     status.job.failed_runs.filter(|failed| failed.last_start == run.started_at)
 }

@@ -1,5 +1,6 @@
 //! `retry_backoff`: which runs it counts, and how long its pause lasts.
 
+use std::thread;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::{Receiver, unbounded};
@@ -190,10 +191,29 @@ fn a_backoff_that_panics_is_reported_and_delays_nothing() {
 }
 
 #[test]
-fn an_instance_without_a_backoff_ignores_the_pause() {
+fn by_default_the_first_retry_is_at_once_and_the_second_waits() {
     let store = store();
-    let _broken = start(with_pause(builder(&store), HOUR).0, DECADE, fails);
-    expect_history(&store, &[Failed]);
-    let _healthy = start(builder(&store), DECADE, succeeds);
-    expect_history(&store, &[Failed, Succeeded]);
+    let instances = [(); 3].map(|()| start(builder(&store), DECADE, fails));
+    expect_history(&store, &[Failed, Failed]);
+    let pause = || {
+        let status = group_status(&store, "report").expect("it answers");
+        status.next_due.and_then(|due| due.duration_since(status.now).ok())
+    };
+    wait_until(|| instances.iter().any(|(elector, _)| elector.is_leader()) && pause().is_some());
+    thread::sleep(100 * MS);
+    expect_history(&store, &[Failed, Failed]);
+
+    store.advance(Duration::from_secs(5));
+    expect_history(&store, &[Failed, Failed, Failed]);
+}
+
+#[test]
+fn a_backoff_of_zero_overrides_the_default() {
+    let store = store();
+    let eager = builder(&store).wait(10 * MS).retry_backoff(|_| Duration::ZERO);
+    let (_elector, runs) = start(eager, DECADE, fails);
+    // The store's clock stands still, so any pause would last for ever.
+    for _ in 0..4 {
+        runs.recv_timeout(CAP).expect("another run");
+    }
 }

@@ -24,6 +24,7 @@ fn start(shop: &Shop, wait: Duration, failures: &Arc<AtomicU32>) -> Elector {
         .ttl(LONG)
         .wait(wait)
         .every(24 * HOUR, job)
+        .retry_backoff(|_| Duration::ZERO)
         .start()
         .expect("good options")
 }
