@@ -204,6 +204,7 @@ impl Group {
         let store = RedisStore::open(&self.server.url()).expect("a valid URL");
         let leader = Elector::builder(self.server.url(), GROUP).start().expect("it starts");
         leader.wait_for_leadership(CAP).expect("it leads");
+        harness::electors::pose_as_runner(&self.server, &leader);
         let probe = Schedule::every(Duration::from_millis(10)).name("probe");
         self.client.set_schedule(TASK, &0, probe).expect("it is set");
         let (ran, runs) = crossbeam_channel::unbounded();

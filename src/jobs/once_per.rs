@@ -34,6 +34,7 @@ const RETRY_LIMIT: Duration = Duration::from_secs(60);
 ///
 /// - [`Failed`](crate::election::ErrorKind::Failed) if the work returned an error.
 /// - [`NotLeading`](crate::election::ErrorKind::NotLeading) if this instance lost the lease during the work. Another one may do it again.
+/// - [`Permanent`](crate::election::ErrorKind::Permanent) if this instance cannot lead, as in a task runner's group.
 /// - Why the store did not answer, after a quarter of the period or a minute.
 ///
 /// # Examples
@@ -60,6 +61,8 @@ pub fn once_per(
     }
     // A single failed renewal must not make another instance repeat the work.
     let elector = Elector::builder(store.to_owned(), group).renew_error(RenewErrorPolicy::Retry).start()?;
+    // Unlike `run`, this returns an error that would keep this instance from ever leading.
+    elector.wait_for_leadership(None)?;
     let (mut work, mut result) = (Some(work), None);
     let ended = elector.run(|leadership| {
         if let Some(work) = work.take() {

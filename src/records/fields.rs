@@ -31,6 +31,8 @@ fields! { of_group:
     NAME: String = "name",
     /// `election` or `queue`.
     KIND: String = "kind",
+    /// Until when an instance of the other kind counts as waiting, and its id.
+    REFUSED: (SystemTime, String) = "refused",
     TOKEN: u64 = "token",
     HOLDER: String = "holder",
     SINCE: SystemTime = "since",

@@ -50,6 +50,8 @@ pub struct GroupStatus {
     pub(crate) term_count: u64,
     /// Whether the last leader used strict mode.
     pub(crate) is_strict: bool,
+    /// The id of an elector that is refused because this is a task runner's group, or the reverse.
+    pub(crate) refused_instance: Option<String>,
     /// The run that started last. It may still be running.
     pub last_run: Option<RunRecord>,
     /// When the last successful run ended.
@@ -202,6 +204,10 @@ impl RawRecord {
             checkpoint: self.get(fields::SAVED),
             term_count: self.get(fields::TERMS).unwrap_or(0),
             is_strict: self.text(fields::REPLICAS).is_some(),
+            refused_instance: self
+                .get(fields::REFUSED)
+                .filter(|(until, _)| *until > self.now())
+                .map(|(_, id)| id),
             last_failure: self.get(fields::FAILURE),
             last_run: self.last_run(),
             // The store's clock was far ahead, and such a success would hide all later failures.

@@ -37,6 +37,7 @@ pub(super) fn problems(group: &GroupSnapshot, check: Check) -> Vec<Problem> {
         fences::with_rejections(group, of_work, check),
         unattended,
         held_without_expiry(group),
+        shared_with_other_kind(group),
         overruns::of_election(group, check),
         jobs::overrunning(group, check),
         jobs::leftovers(group),
@@ -57,6 +58,23 @@ fn held_without_expiry(group: &GroupSnapshot) -> Option<Problem> {
     let cause = format!("Another program has set the key {} without an expiry.", status.lease.key);
     let advice = format!("Find out what the key is for: {NO_EXPIRY_ADVICE}.");
     Some(Problem::warning(ProblemKind::NoLeader, summary).cause(cause).advice(advice))
+}
+
+/// A task runner and an elector have the same group name, and the later one is refused.
+fn shared_with_other_kind(group: &GroupSnapshot) -> Option<Problem> {
+    let refused = instance_name(group.status.refused_instance.as_ref()?);
+    let (who, cause) = match group.status.kind {
+        Some(GroupKind::Queue) => {
+            ("An elector or a command", "A task runner uses that name, so the other's job does not run.")
+        }
+        _ => (
+            "A task runner",
+            "An elector or a command uses that name, so delayed and periodic tasks do not run.",
+        ),
+    };
+    let summary = format!("{who} on {refused} cannot lead group {}", group.name());
+    let advice = "Give the elector or command a group of its own. This clears once one of the two has gone.";
+    Some(Problem::critical(ProblemKind::NoLeader, summary).cause(cause).advice(advice))
 }
 
 fn failing(group: &GroupSnapshot, check: Check) -> Option<Problem> {

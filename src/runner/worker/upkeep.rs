@@ -12,7 +12,6 @@
 
 mod capacity;
 pub(crate) mod history;
-mod leader_check;
 mod limits;
 mod overdue;
 mod poll;
@@ -28,7 +27,6 @@ use crossbeam_channel::never;
 
 use self::capacity::KnownCapacity;
 use self::history::{RECORD_RUNS_EVERY, record_runs};
-use self::leader_check::LeaderCheck;
 use self::overdue::end_overdue_tasks;
 use self::poll::PollState;
 use self::records::{StartThread, start_needed_threads};
@@ -61,7 +59,6 @@ struct InstanceChores<'a> {
     poll: PollState,
     capacity: KnownCapacity,
     declared: Option<LastDeclaration>,
-    leader_check: LeaderCheck,
 }
 
 /// When this instance last declared its schedules.
@@ -103,7 +100,6 @@ pub(crate) fn run(
             Ok(Instant::now() + RECORD_RUNS_EVERY)
         }),
         chore(now, |state| Ok(Instant::now() + warn_of_go_leader(state.instance))),
-        chore(now, |state| Ok(state.leader_check.run(state.instance, state.connection)?)),
         chore(now, |state| {
             let InstanceChores { instance, connection, start_records, has_warned_of_threads, .. } = state;
             Ok(start_needed_threads(instance, connection, *start_records, has_warned_of_threads)?)
@@ -122,7 +118,6 @@ pub(crate) fn run(
         poll: PollState::default(),
         capacity: KnownCapacity::default(),
         declared: None,
-        leader_check: LeaderCheck::default(),
     };
 
     let mut events = instance.elector.events();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use crossbeam_channel::Receiver;
 use taskrunner::election::{
     Builder, Elector, ErrorKind, Event, Leadership, LeaseStore, MemoryStore, Operation, Reason, RedisStore,
-    Strict,
+    Strict, WorkResult, inspect,
 };
 
 #[cfg(unix)]
@@ -46,7 +46,18 @@ pub const SAFE_TTL: Duration = Duration::from_secs(5);
 /// Lets stops take as long as [`CAP`]. With a short ttl they would give up during a stall. The grace period counts only
 /// for an elector that has leader work.
 pub fn patient(builder: Builder) -> Builder {
-    builder.grace_period(CAP).lead(|_| Ok(()))
+    builder.grace_period(CAP).lead(idles)
+}
+
+/// Leader work that only keeps its term.
+pub fn idles(leadership: Leadership) -> WorkResult {
+    leadership.lost().recv().ok();
+    Ok(())
+}
+
+/// Lets a plain elector that leads stand in for a task runner, which would otherwise be refused in its group.
+pub fn pose_as_runner(server: &crate::Server, leader: &Elector) {
+    server.command(&["HSET", &term_of(leader.key()), "kind", "queue"]);
 }
 
 /// An elector whose terms are so short that a stall can end one at any time, which the test must allow for.
@@ -136,12 +147,12 @@ pub fn attempts(elector: &Elector, times: u64) {
     wait_until(|| elector.status().counters.attempts >= from + times);
 }
 
-/// The lease key of a group, computed by an elector that does not touch the test's server.
+/// The lease key of a group, computed without touching the test's server.
 pub fn key_of(group: &str) -> String {
     if let Some(prefix) = lease_prefix() {
         return format!("{prefix}{group}");
     }
-    Elector::builder(MemoryStore::new(), group).start().expect("good options").key().to_owned()
+    inspect(&MemoryStore::new(), group).expect("a valid name").key
 }
 
 /// The term key that belongs to a lease key.

@@ -209,8 +209,9 @@ fn a_standby_names_the_group_of_a_go_leader_but_never_changes_its_kind() {
     };
     assert_eq!(listed(), (Some(GROUP.to_owned()), Some(GroupKind::Election), 1));
     server.command(&["HSET", &term_of(&key_of(GROUP)), "kind", "queue"]);
-    let _second = follower(instance(&store, "web"));
-    assert_eq!(listed(), (Some(GROUP.to_owned()), Some(GroupKind::Queue), 2));
+    let second = instance(&store, "web").start().expect("good options");
+    second.wait_for_leadership(None).expect_err("the group is a task runner's");
+    assert_eq!(listed().1, Some(GroupKind::Queue));
 }
 
 #[test]

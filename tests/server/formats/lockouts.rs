@@ -7,7 +7,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use harness::command_line::taskrunner;
 use harness::electors::side_by_side;
 use harness::{Process, eventually, wait_until};
-use taskrunner::election::{Elector, RenewErrorPolicy, group_status};
+use taskrunner::election::{Builder, Elector, RenewErrorPolicy, group_status};
+use taskrunner::runner::TaskRunner;
 
 use super::fixture::Loaded;
 use super::tasks::IDLE_CRONTAB;
@@ -67,11 +68,13 @@ fn start(redis: &Loaded, group: &str, url: &str) -> Box<dyn Any> {
             ["cron", "--name=current", "--ttl=1h", "--wait=100ms", "--group", group, "--redis", url];
         return Box::new(Process::capture(taskrunner(&arguments).arg(file)));
     }
-    let builder = Elector::builder(url, group)
-        .name("current")
-        .ttl(HOUR)
-        .grace_period(CAP)
-        .renew_error(RenewErrorPolicy::Retry);
+    let options = |builder: Builder| {
+        builder.name("current").ttl(HOUR).grace_period(CAP).renew_error(RenewErrorPolicy::Retry)
+    };
+    if group.ends_with("queue") {
+        return Box::new(TaskRunner::builder(url, group).election(options).start().expect("valid options"));
+    }
+    let builder = options(Elector::builder(url, group));
     Box::new(builder.every(Duration::from_secs(1), |_| Ok(())).start().expect("valid options"))
 }
 

@@ -9,6 +9,7 @@ mod jobs;
 mod letters;
 mod lives;
 mod names;
+mod other_kind;
 mod outages;
 mod outputs;
 mod paste;

@@ -5,8 +5,7 @@ mod scripts;
 use std::time::{Duration, SystemTime};
 
 use crossbeam_channel::bounded;
-use harness::electors::{builder, demotion, follows, leads, next};
-use harness::warnings::warnings;
+use harness::electors::{builder, demotion, follows, leads, next, pose_as_runner};
 use harness::{CAP, eventually, in_own_process};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use taskrunner::election::{self, Reason};
@@ -24,6 +23,7 @@ fn steps_down_with(descriptors: u64) {
     let fixture = QueueFixture::new("descriptors");
     let first = builder(&fixture.server.url(), &fixture.group).start().expect("it starts");
     leads(&first);
+    pose_as_runner(&fixture.server, &first);
     let (note, noted) = noting::<u32>();
     let election = |elector: election::Builder| elector.wait(Duration::from_millis(100));
     let runner = fixture.builder().task("note", note).election(election).start().expect("it starts");
@@ -119,24 +119,4 @@ fn a_backlog_with_slow_unique_keys_is_moved_exactly_once() {
     found.sort_unstable();
     assert!(found.into_iter().eq(1..=TASKS));
     assert_eq!(fixture.errors(ErrorKind::Duplicate), [""; 0]);
-}
-
-#[test]
-fn a_runner_warns_if_a_plain_elector_leads_its_group_but_not_if_a_runner_does() {
-    in_own_process(|| {
-        let (warnings, healthy, taken) =
-            (warnings(), QueueFixture::new("healthy"), QueueFixture::new("taken"));
-        let leader = healthy.builder().start().expect("it starts");
-        leads(leader.elector());
-        let follower = healthy.builder().start().expect("it starts");
-        follows(follower.elector());
-        let plain = builder(&taken.server.url(), &taken.group).start().expect("it starts");
-        leads(&plain);
-        let _runner = taken.builder().start().expect("it starts");
-        let first = eventually(CAP, || {
-            let found = warnings.lock().expect("no panic").clone();
-            found.iter().find(|line| line.contains("plain elector")).cloned().ok_or(found)
-        });
-        assert!(first.contains(&taken.group) && first.contains("periodic tasks are not running"), "{first}");
-    });
 }

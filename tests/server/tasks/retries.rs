@@ -249,6 +249,7 @@ fn under_a_leader_that_does_not_move_failed_tasks_the_others_do() {
     let store = RedisStore::open(&fixture.server.url()).expect("a good URL");
     let leader = Elector::builder(store, fixture.group.as_str()).start().expect("good options");
     leader.wait_for_leadership(CAP).expect("nobody else is there");
+    harness::electors::pose_as_runner(&fixture.server, &leader);
     let (work, runs) = failing(no_luck);
     let task = Task::new("fails").backoff(|_| MS(50));
     let runner = fixture.builder().task(task, work).start().expect("it starts");

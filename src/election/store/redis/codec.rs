@@ -12,11 +12,12 @@ use redis::{Cmd, ToRedisArgs, Value};
 use crate::base::log::{self, WarnOnce};
 use crate::base::millis;
 use crate::election::model::{
-    Answer, Checkpoint, CountedReplicas, DataSetId, FollowUpScript, Group, HeldLease, InstanceId, JobAnswer,
-    JobScript, LeaseOperation, LeaseScript, Progress, ScriptReply, Strictness, holder_text, parse_token,
+    Answer, Checkpoint, CountedReplicas, DataSetId, FollowUpScript, Group, GroupKind, HeldLease, InstanceId,
+    JobAnswer, JobScript, LeaseOperation, LeaseScript, Progress, ScriptReply, Strictness, holder_text,
+    parse_token,
 };
 use crate::election::store::evaluation::ReplicaWait;
-use crate::redis::{CallError, ErrorCode, Reply, shortened};
+use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome, Reply, shortened};
 
 /// How many replicas have acknowledged a batch, or why that is unknown.
 pub(super) type Acknowledgements = Result<u32, CallError>;
@@ -177,9 +178,23 @@ pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Res
         Ok(reply) if matches!(operation.script, LeaseScript::Job(JobScript::Relay { .. })) => {
             Some(Ok(Answer::Job(JobAnswer::Relayed(Box::new(reply))).into()))
         }
+        Ok(Value::Array(items)) if matches!(&items[..], [word] if text(word) == Some("other_kind")) => {
+            Some(Err(other_kind_error(operation.group.kind())))
+        }
         Ok(reply) => parse_reply(operation, &reply).map(Ok),
         Err(error) => Some(Err(explain_wrong_key(&operation.group, error))),
     }
+}
+
+/// The error for an instance of this kind, whose group belongs to the other.
+fn other_kind_error(own: GroupKind) -> CallError {
+    let cause = match own {
+        GroupKind::Queue => {
+            "an elector or a command uses this group name, so delayed and periodic tasks do not run"
+        }
+        _ => "a task runner uses this group name, so this instance cannot lead",
+    };
+    CallError::new(Outcome::Refused, ErrorClass::Permanent, format!("{cause}; give each a group of its own"))
 }
 
 /// If the group's lease key or term key has the wrong type, says what to do.

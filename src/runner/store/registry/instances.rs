@@ -14,7 +14,7 @@ use crate::runner::error::Error;
 use crate::runner::settings::Settings;
 use crate::runner::store::keys::replication;
 use crate::runner::store::locks::UNLOCK;
-use crate::runner::store::reply::{malformed, text, time_and_hash};
+use crate::runner::store::reply::{malformed, time_and_hash};
 use crate::runner::store::{QueueKeys, QueueStore, Script, Session, script};
 
 const RECORD_INSTANCE: Script = script!("registry/record_instance");
@@ -178,14 +178,6 @@ impl InstanceStore<'_> {
     pub(crate) fn count(&mut self) -> Result<InstanceCount, Error> {
         let records = self.read()?;
         Ok(InstanceCount::of(self.session.store, &records))
-    }
-
-    /// Whether a task runner has recorded this id.
-    pub(crate) fn has_record(&mut self, id: &str) -> Result<bool, Error> {
-        let key = &self.session.keys.instances;
-        let record = self.session.send(key, cmd("HGET").arg(key).arg(id));
-        let record = record.map_err(|error| Error::call(format!("look up the leader in {key:?}"), error))?;
-        Ok(text(&record).is_some())
     }
 
     /// Writes an instance's record, and the key by which Go instances count it.

@@ -7,6 +7,7 @@ use harness::http::get;
 use harness::server::free_port;
 use harness::{Process, Server, run, wait_until};
 use serde_json::{Value, json};
+use taskrunner::election::group_status;
 use taskrunner::runner::{Monitor, TaskRunner};
 
 use super::{GROUP, ODD, follower, instance, leader, names, open};
@@ -69,12 +70,12 @@ fn status_prints_names_and_metadata_as_text() {
 fn standbys_of_run_and_of_task_runners_count_and_run_reports_them() {
     let (server, port) = (Server::start(), free_port());
     let _leader = leader(&open(&server));
-    let _runner = TaskRunner::builder(server.url(), GROUP).start().expect("good options");
-    wait_until(|| names(&open(&server)).len() == 1);
+    let _runners = [(); 2].map(|()| TaskRunner::builder(server.url(), "shop").start().expect("good options"));
+    wait_until(|| group_status(&open(&server), "shop").expect("readable").standbys.len() == 1);
     let mut command = taskrunner(&["run", "--group", GROUP, "--redis", &server.url(), "--name", "job"]);
     command.args(["--http", &format!("127.0.0.1:{port}"), "--", "true"]);
     let _run = Process::spawn(command.stdout(Stdio::null()).stderr(Stdio::null()));
-    wait_until(|| names(&open(&server)).len() == 2);
+    wait_until(|| names(&open(&server)).len() == 1);
     wait_until(|| {
         get(port, "/metrics")
             .is_ok_and(|(_, page)| page.contains("\ntaskrunner_group_standbys{name=\"api\"} "))

@@ -6,14 +6,15 @@
 --#include "includes/attempt.lua"
 --#include "includes/eviction.lua"
 --#include "includes/loss.lua"
+--#include "includes/other_kind.lua"
 
 local lease, term_key = unpack(KEYS)
 local caller = new_caller(unpack(ARGV))
 
 -- Tries to win the lease, and returns what acquire.lua would.
 local function attempt()
-  -- This only tests that the server accepts writes, which a replica does not.
-  local refused = check_write(term_key)
+  -- The first only tests that the server accepts writes, which a replica does not.
+  local refused = check_write(term_key) or refuse_other_kind(term_key, caller)
   if refused then return refused end
 
   note_loss(term_key, caller)
