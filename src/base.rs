@@ -2,6 +2,7 @@
 //! for their log targets.
 
 mod abridge;
+mod asked_to_end;
 mod backoff;
 mod blocking;
 mod causes;
@@ -25,6 +26,7 @@ mod thread;
 mod time;
 
 pub(crate) use abridge::{MAX_MESSAGE_CHARS, abridged};
+pub(crate) use asked_to_end::{MayKnowEnd, UNFINISHED};
 pub(crate) use backoff::Backoff;
 pub(crate) use blocking::{BlockingCalls, CallStage};
 pub(crate) use causes::with_causes;

@@ -10,6 +10,7 @@
 
 #[cfg(test)]
 mod recorded;
+mod unheard;
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -21,6 +22,7 @@ use ::log::{Level, LevelFilter};
 
 #[cfg(test)]
 pub(crate) use self::recorded::logged_by;
+pub(crate) use self::unheard::UnheardErrors;
 use super::abridge::{MAX_MESSAGE_CHARS, abridged};
 use super::clock::Instant;
 use super::deferred::{DeferredCalls, defer_on_this_thread, must_defer};

@@ -91,7 +91,7 @@ pub struct Elector {
     /// Lists the leader work, for the warning about different jobs in one group. `None` without leader work, and after a
     /// stop.
     listing: Mutex<Option<JobListing>>,
-    /// Locked during a call of `run`, only so that a second call can warn.
+    /// Locked during a call of `run`, so that a second call is refused.
     in_run: Mutex<()>,
 }
 
@@ -169,7 +169,7 @@ impl Elector {
     /// The work must return when its term ends: use [`Leadership::lost`] or [`Leadership::check`]. The elector waits
     /// for it as described at [`Builder::lead`].
     ///
-    /// - If the work returns `Ok(())` before its term ends, it runs again in the next term.
+    /// - If the work returns `Ok(())`, this instance steps down, and the work runs again in its next term.
     /// - If the work returns an error, the error is reported. This instance steps down and does not contend for one
     ///   `wait`.
     /// - If the work panics, the same happens, and the panic goes on to the caller. Each later term fails at once until
@@ -179,8 +179,7 @@ impl Elector {
     ///
     /// Returns `Ok(())` if the elector was stopped cleanly, else the error that [`stop`](Self::stop) returned.
     ///
-    /// - [`Permanent`](ErrorKind::Permanent) if other leader work runs already. That shows only in a term, so `run` also
-    ///   logs a warning at once if the elector has other work.
+    /// - [`Permanent`](ErrorKind::Permanent) if the builder was given leader work, or another call of `run` is in progress.
     /// - [`Overrun`](ErrorKind::Overrun) and [`Crashed`](ErrorKind::Crashed) as from
     ///   [`wait_for_leadership`](Self::wait_for_leadership). As after a panic, terms then fail until `run` is called again.
     ///
@@ -213,9 +212,10 @@ impl Elector {
         self.runtime.owner.check_process()?;
         let in_run = self.in_run.try_lock();
         if let Some(kind) = self.election.leader_work.kind() {
-            self.election.log_run_beside(kind.name());
-        } else if matches!(in_run, Err(TryLockError::WouldBlock)) {
-            self.election.log_run_beside("another call of run()");
+            return Err(Error::run_beside(kind.name()));
+        }
+        if matches!(in_run, Err(TryLockError::WouldBlock)) {
+            return Err(Error::run_beside("another call of run()"));
         }
 
         loop {
@@ -231,16 +231,8 @@ impl Elector {
                 }
             };
 
-            if self.election.leader_work.kind().is_some() {
-                // The term is visible before the driver has started the builder's work, which goes first.
-                self.runtime.driver.ping(PING_LIMIT);
-            }
-            match self.election.leader_work.run_here(leadership.clone(), &mut work) {
-                Ok(()) => {}
-                // The term ended before the work could start.
-                Err(error) if error.kind() == ErrorKind::NotLeading => {}
-                Err(error) => return Err(error),
-            }
+            // This fails only if the term has ended before the work could start.
+            self.election.leader_work.run_here(leadership.clone(), &mut work).ok();
 
             // The work runs once in each term, so wait until this one ends.
             leadership.lost().recv().ok();
@@ -315,7 +307,11 @@ impl Elector {
         match timeout.into() {
             Some(timeout) => self.election.shared.wait(Some(timeout)),
             // Without a timeout, a permanent error must end the wait, or the caller could block for ever.
-            None => self.election.shared.wait_until_obstacle(),
+            None => self
+                .election
+                .shared
+                .wait_until_obstacle()
+                .inspect_err(|error| self.runtime.note_returned(error)),
         }
     }
 
@@ -477,6 +473,7 @@ impl Elector {
     /// ```
     #[must_use]
     pub fn on_error(&self) -> Receiver<Error> {
+        self.note_listener();
         self.receivers.error.clone()
     }
 
@@ -512,6 +509,17 @@ impl Elector {
     #[doc(alias("subscribe", "watch"))]
     #[must_use]
     pub fn events(&self) -> Receiver<Event> {
+        self.note_listener();
+        self.subscribe()
+    }
+
+    /// Notes that the program hears of errors, so that none goes to standard error.
+    pub(crate) fn note_listener(&self) {
+        self.runtime.reports.unheard.note_listener();
+    }
+
+    /// Like [`events`](Self::events), for a reader of our own.
+    pub(crate) fn subscribe(&self) -> Receiver<Event> {
         let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);
         let subscriber = Subscriber::new(sender, Arc::clone(&self.election.shared));
         self.election.commands.send(Command::Subscribe(subscriber));

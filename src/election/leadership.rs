@@ -259,8 +259,11 @@ impl Leadership {
     /// [`lease_remaining`](Self::lease_remaining), whose example shows both.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.note_check_by_service_start();
-        self.shared.lock().remaining(self.token)
+        let remaining = self.remaining_unnoticed();
+        if remaining.is_zero() {
+            self.note_may_know_end();
+        }
+        remaining
     }
 
     /// How long this term's lease keeps other instances from leading if no renewal succeeds. Choose it over
@@ -289,7 +292,11 @@ impl Leadership {
     /// ```
     #[must_use]
     pub fn lease_remaining(&self) -> Duration {
-        self.shared.lease_remaining(self.token)
+        let remaining = self.shared.lease_remaining(self.token);
+        if remaining.is_zero() {
+            self.note_may_know_end();
+        }
+        remaining
     }
 
     /// When this instance was promoted.
@@ -381,6 +388,12 @@ impl Leadership {
         &self.shared
     }
 
+    /// Like [`remaining`](Self::remaining), where the answer does not reach the user's code.
+    fn remaining_unnoticed(&self) -> Duration {
+        self.note_check_by_service_start();
+        self.shared.lock().remaining(self.token)
+    }
+
     /// The group whose lease this term holds. `None` for a term that was made for a test.
     pub(crate) fn group(&self) -> Option<&Group> {
         self.shared.link.as_ref().map(|link| &link.group)
@@ -420,6 +433,7 @@ impl Leadership {
             _ => self.step_down(),
         }
         self.shared.give_up(token);
+        self.note_may_know_end();
 
         // The caller may exit on this error. The term has ended, so it can wait longer than a callback.
         if was_valid {
@@ -597,7 +611,7 @@ impl fmt::Debug for Leadership {
         f.debug_struct("Leadership")
             .field("token", &self.token)
             .field("since", &self.since)
-            .field("remaining", &self.remaining())
+            .field("remaining", &self.remaining_unnoticed())
             .finish()
     }
 }

@@ -65,7 +65,7 @@ use work::threads::WorkThreads;
 use work::{LeaderWork, OnPromote, WorkFunction};
 
 use super::leadership::CommonState;
-use super::model::{Error, Group, InstanceId, Timing};
+use super::model::{Error, ErrorKind, Group, InstanceId, Timing};
 use super::store::{Backend, LeaseStore};
 use crate::base::{Instant, locked};
 
@@ -258,6 +258,13 @@ impl Runtime {
     /// Fails if the shards' coordinator has ended unexpectedly. A crash of the driver shows in each election instead.
     pub(crate) fn check_crashed(&self) -> Result<(), Error> {
         if self.has_crashed.load(Ordering::Acquire) { Err(Error::crashed()) } else { Ok(()) }
+    }
+
+    /// Notes that a call returns this error to the program, which therefore needs no line on standard error.
+    pub(crate) fn note_returned(&self, error: &Error) {
+        if error.kind() == ErrorKind::Permanent {
+            self.reports.unheard.note_listener();
+        }
     }
 
     fn awaits_callbacks(&self) -> bool {

@@ -34,11 +34,14 @@ impl Builder {
     ///
     /// This is [leader work](Self::lead), and follows the same rules:
     ///
-    /// - A run succeeds if the job returns `Ok(())`, even after its term has ended. A long job must therefore return the
-    ///   *error* of [`Leadership::check`] or [`Leadership::sleep`] when it stops early. The next leader then repeats the run,
-    ///   unless its period has ended. The log warns of each period that ends without a success.
-    /// - After any other error, a panic or a call of [`Leadership::fail`], another instance takes over and repeats the run. It
-    ///   does so at once, unless there is a [`retry_backoff`](Self::retry_backoff). Each instance tries at most once in each
+    /// - A run succeeds if the job returns `Ok(())`. But **a run that has been told that its term has ended is unfinished**,
+    ///   whatever it returns. The next leader then repeats it, unless its period has ended. The log warns of each period that
+    ///   ends without a success.
+    /// - A run is told by a call such as [`Leadership::check`], [`Leadership::is_valid`] or [`Leadership::sleep`], also in a job
+    ///   that it has spawned. One that has called [`Leadership::lost`] counts as told once the term ends. If a run stops early
+    ///   because of a flag of your own, it must return an error.
+    /// - After an error of its own, a panic or a call of [`Leadership::fail`], another instance takes over and repeats the run.
+    ///   The first retry is at once, and later ones [back off](Self::retry_backoff). Each instance tries at most once in each
     ///   [`wait`](Self::wait). The start of the error's text is stored in Redis.
     /// - Runs overlap only if one outlasts its lease. An outage of Redis can end the term, but the run keeps the lease, or
     ///   [takes it back](crate::guide::guarantees#an-outage-of-redis), until it returns.
@@ -110,7 +113,7 @@ impl Builder {
     ///
     /// If the closure panics, that is reported, and there is no pause. Without `every`, [`start`](Self::start) returns an error.
     ///
-    /// Defaults to no pause.
+    /// Defaults to no pause after the first failure, and then to one that grows from seconds to at most three minutes.
     ///
     /// # Examples
     ///

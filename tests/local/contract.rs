@@ -5,6 +5,7 @@ mod heartbeat;
 mod interruptible;
 mod order;
 mod recovery;
+mod returned_work;
 mod services;
 mod settled;
 mod spawn;

@@ -2,6 +2,7 @@
 
 mod backoff;
 mod manual_clock;
+mod unfinished;
 mod warnings;
 
 use std::thread;
@@ -173,12 +174,15 @@ fn a_run_that_finishes_during_a_stop_is_not_repeated() {
     // The error of a job that is no part of the run does not matter.
     let bystander =
         |leadership: Leadership| leadership.spawn(|it| it.sleep(LONG).or(Err("as planned".into())));
-    let finishes = |leadership: Leadership| {
-        leadership.sleep(LONG).ok();
+    let (demoted, demotions) = unbounded();
+    // The run never asks about its term.
+    let finishes = move |_| {
+        demotions.recv_timeout(CAP)?;
         thread::sleep(100 * MS);
         Ok(())
     };
-    let (old, runs) = start(builder(&store).on_promote(bystander), DECADE, finishes);
+    let old = builder(&store).on_promote(bystander).on_demote(move |_| _ = demoted.send(()));
+    let (old, runs) = start(old, DECADE, finishes);
     runs.recv_timeout(CAP).expect("a run");
     let new = start(builder(&store), DECADE, succeeds);
     follows(&new.0);

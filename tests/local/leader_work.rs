@@ -8,9 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, bounded};
-use harness::electors::{
-    MS, SAFE_TTL, demotion, follows, leads, next, renews_when_due, side_by_side, slow, steady,
-};
+use harness::electors::{MS, SAFE_TTL, demotion, follows, leads, next, side_by_side, slow, steady};
 use harness::{CAP, eventually};
 use taskrunner::election::{
     Builder, Elector, ErrorKind, Leadership, MemoryStore, Reason, Role, WorkResult, once_per,
@@ -103,29 +101,21 @@ fn leader_work_that_fails_or_panics_steps_down_and_pauses() {
 
 /// A job for one term, such as a migration, would otherwise run on each instance in turn.
 #[test]
-fn leader_work_that_succeeds_is_done_for_its_term_and_the_instance_goes_on_leading() {
-    let runs = Arc::new(AtomicU64::new(0));
-    let counted = Arc::clone(&runs);
-    let elector = steady(&MemoryStore::new())
-        .ttl(SAFE_TTL)
-        .lead(move |leadership| {
-            counted.fetch_add(1, Ordering::Relaxed);
-            leadership.sleep(MS)?;
-            Ok(())
-        })
-        .start()
-        .expect("good options");
-    let leadership = leads(&elector);
-    renews_when_due(&elector, SAFE_TTL);
-    assert!(leadership.is_valid() && elector.on_error().is_empty());
-    assert_eq!(runs.load(Ordering::Relaxed), 1);
-    elector.step_down(Duration::ZERO).expect("the memory store answers");
-    leads(&elector);
-    eventually(CAP, || match runs.load(Ordering::Relaxed) {
-        2 => Ok(()),
-        runs => Err(runs),
+fn run_steps_down_when_its_work_returns_and_calls_it_again_in_the_next_term() {
+    let elector = steady(&MemoryStore::new()).start().expect("good options");
+    let events = elector.events();
+    let mut tokens = Vec::new();
+    let ended = elector.run(|leadership| {
+        tokens.push(leadership.token());
+        if tokens.len() == 2 {
+            elector.stop()?;
+        }
+        Ok(())
     });
-    elector.stop().expect("the memory store answers");
+
+    ended.expect("a clean stop");
+    assert_eq!(next(&events, "of a demotion", demotion), (tokens[0], Reason::SteppedDown));
+    assert!(tokens[1] > tokens[0] && elector.on_error().is_empty());
 }
 
 #[test]
@@ -219,7 +209,7 @@ fn only_one_lead_work_runs_at_a_time() {
     leads(&elector);
     let error = elector.run(|_| unreachable!("the other one runs")).expect_err("refused");
     assert_eq!(error.kind(), ErrorKind::Permanent);
-    assert!(error.to_string().contains("runs already"), "{error}");
+    assert!(error.to_string().contains("beside lead()"), "{error}");
     assert!(elector.is_leader(), "and it changes nothing for the one that runs");
 }
 
@@ -321,7 +311,7 @@ fn work_that_sleeps_or_waits_for_a_callback_does_not_hang() {
     const HEARTBEAT: Duration = Duration::from_secs(2);
     /// Each case lasts at least this long.
     const LONGER: Duration = Duration::from_millis(2100);
-    side_by_side(["callback", "sleep", "ended"], |case| {
+    side_by_side(["callback", "sleep"], |case| {
         let time = move |of: &str| if case == of { LONGER } else { Duration::ZERO };
         let (done, finished) = bounded(1);
         let elector = steady(&MemoryStore::new())
@@ -329,13 +319,12 @@ fn work_that_sleeps_or_waits_for_a_callback_does_not_hang() {
             .on_promote(move |leadership| _ = leadership.sleep(time("callback")))
             .lead(move |leadership| {
                 leadership.sleep(time("sleep"))?;
-                Ok(done.send(())?)
+                done.send(())?;
+                Ok(leadership.sleep(CAP)?)
             })
             .start()
             .expect("good options");
-        finished.recv_timeout(CAP).expect("the work ends");
-        // Work that has ended gives no sign of life.
-        thread::sleep(time("ended"));
+        finished.recv_timeout(CAP).expect("the work has slept");
         // By this answer the elector has seen the time.
         elector.current_leader().expect("the memory store answers");
         let counters = elector.status().counters;

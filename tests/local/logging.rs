@@ -307,17 +307,27 @@ fn a_function_that_replaces_another_is_called_and_that_is_logged() {
         let logged = warnings();
         let (first, calls) = unbounded();
         let second = first.clone();
-        let builder = steady(&MemoryStore::new()).lead(move |_| Ok(first.send("first")?));
-        let builder = builder.lead(move |_| Ok(second.send("second")?));
-        let elector = builder.on_promote(drop).on_promote(drop).on_demote(drop).start().expect("it starts");
+        let builder = steady(&MemoryStore::new()).on_promote(move |_| _ = first.send("first"));
+        let builder = builder.on_promote(move |_| _ = second.send("second"));
+        let elector = builder.on_demote(drop).start().expect("it starts");
         assert_eq!(calls.recv_timeout(CAP), Ok("second"));
         elector.stop().expect("a clean stop");
 
         let warned = logged.with("is set more than once");
-        assert!(
-            matches!(&warned[..], [one, two] if one.contains("lead()") && two.contains("on_promote()")),
-            "{warned:?}"
-        );
+        assert!(matches!(&warned[..], [one] if one.contains("on_promote()")), "{warned:?}");
+    });
+}
+
+#[test]
+fn the_log_says_why_a_term_ends_with_its_work() {
+    in_own_process(|| {
+        let logged = warnings();
+        let elector = steady(&MemoryStore::new()).lead(|_| Ok(())).start().expect("it starts");
+        wait_until(|| elector.status().counters.demotions >= 2);
+        elector.stop().expect("a clean stop");
+
+        let warned = logged.with("the leader work has returned");
+        assert!(matches!(&warned[..], [one] if one.contains("on_promote")), "{warned:?}");
     });
 }
 

@@ -23,6 +23,7 @@ mod logging;
 mod lua;
 mod one_job;
 mod one_leader;
+mod refused_set_ups;
 mod registration;
 mod services;
 mod shard_starts;

@@ -270,16 +270,6 @@ fn a_heartbeat_notices_a_hang_before_the_first_sign_of_life() {
     });
 }
 
-#[test]
-#[ignore = "slow"]
-fn a_heartbeat_ends_no_term_whose_job_has_returned() {
-    let builder = job(&MemoryStore::new(), SAFE_TTL).heartbeat(SAFE_TTL / 2);
-    let one = start(builder.on_promote(|leadership| leadership.spawn(|_| Ok(()))));
-    let term = leads(&one);
-    wait_until(|| one.status().counters.renewals >= 2 || !term.is_valid());
-    assert!(term.is_valid());
-}
-
 fn panic_with(leadership: Leadership) -> thread::JoinHandle<()> {
     thread::spawn(move || assert!(!leadership.is_valid(), "as planned"))
 }

@@ -134,9 +134,9 @@ fn failed_work_moves_only_its_shard_and_the_callbacks_name_it() {
             .on_promote(move |shard, _| _ = promoted.send(format!("promoted {shard}")))
             .on_demote(move |shard, it| _ = demoted.send(format!("demoted {shard} {:?}", it.reason)))
             .on_error(move |shard, error| _ = failed.send(format!("{:?} {shard:?}", error.kind())))
-            .lead(move |shard, _| {
+            .lead(move |shard, leadership| {
                 worked.send(format!("work {shard}"))?;
-                if shard == "1" { Err("as planned".into()) } else { Ok(()) }
+                if shard == "1" { Err("as planned".into()) } else { harness::electors::idles(leadership) }
             }),
     );
     assert_eq!([(); 2].map(|()| next(&calls)), ["promoted 0", "work 0"]);

@@ -77,7 +77,7 @@ fn while_the_store_is_gone_the_status_says_so() {
 
 #[test]
 fn joined_metrics_have_each_header_once_with_all_its_samples_below() {
-    let pages = ["mail", "a \"b\"\n# HELP c"]
+    let pages = ["mail", "a \"b\" # HELP c"]
         .map(|group| Elector::builder(MemoryStore::new(), group).start().expect("good options").metrics());
     let joined = join_metrics([&pages[0], &pages[1], &pages[0]]);
     for line in pages.iter().flat_map(|page| page.lines()) {

@@ -356,7 +356,7 @@ fn every_subcommand_shows_the_librarys_warnings() {
     for line in SUBCOMMANDS {
         assert_contains(&printed(&mut command(line, &["--group", "backup ", "--redis", &url])), &warnings);
     }
-    let candidate = Campaign::start("backup\r", &url, &[]);
+    let candidate = Campaign::start("backup ", &url, &[]);
     eventually(CAP, || {
         let log = candidate.stderr();
         if warnings.iter().all(|warning| log.contains(warning)) { Ok(()) } else { Err(log) }

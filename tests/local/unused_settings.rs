@@ -1,12 +1,11 @@
 //! A setting that has no effect gets one warning, which names its setter.
 
-use std::thread;
 use std::time::Duration;
 
-use harness::electors::{follows, leads, steady};
+use harness::electors::{follows, idles, leads, steady};
 use harness::warnings::{Logged, warnings};
 use harness::{in_own_process, wait_until};
-use taskrunner::election::{Credentials, Elector, MemoryStore, RedisStore, Shards};
+use taskrunner::election::{Credentials, MemoryStore, RedisStore, Shards};
 use taskrunner::runner::{Builder, Context, Schedule, Task, TaskResult, TaskRunner, TestClient};
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -94,34 +93,6 @@ fn an_observer_warns_of_the_functions_that_it_never_calls() {
         expect_warnings(logged, &[]);
         drop(builder().lead(|_| Ok(())).on_promote(drop).on_demote(drop).observe().expect("valid options"));
         expect_warnings(logged, &["lead() is set", "on_promote() is set", "on_demote() is set"]);
-    });
-}
-
-#[test]
-fn run_warns_of_other_leader_work_before_any_promotion() {
-    in_own_process(|| {
-        let logged = warnings();
-        let expect_warning = |elector: &Elector, calls: usize, text: &str| {
-            thread::scope(|scope| {
-                for _ in 0..calls {
-                    scope.spawn(|| elector.run(|_| Ok(())));
-                }
-                // The stop ends the calls of `run`, even if the wait fails.
-                let waited = scope.spawn(|| wait_until(|| logged.with(text).len() == 1)).join();
-                elector.stop().ok();
-                waited.expect("it warns");
-            });
-        };
-        let follower = || steady(&MemoryStore::new()).candidate(false);
-        expect_warning(&follower().lead(|_| Ok(())).start().expect("it starts"), 1, "beside lead()");
-        expect_warning(&follower().start().expect("it starts"), 2, "beside another call of run()");
-
-        let directory = tempfile::tempdir().expect("a directory");
-        let socket = directory.path().join("no-server");
-        let runner = TaskRunner::builder(format!("unix://{}", socket.display()), "shop");
-        let runner = runner.start().expect("it starts");
-        expect_warning(runner.elector(), 1, "beside the task runner's chores");
-        assert_eq!(logged.with("run() is called").len(), 3);
     });
 }
 
@@ -224,9 +195,9 @@ fn a_job_whose_handle_is_dropped_at_once_gets_one_warning() {
     in_own_process(|| {
         let logged = warnings();
         let programs: [fn(&MemoryStore); 3] = [
-            |store| drop(steady(store).lead(|_| Ok(())).start()),
+            |store| drop(steady(store).lead(idles).start()),
             |store| drop(steady(store).on_promote(drop).start()),
-            |store| drop(Shards::builder(store, "feeds", ["a", "b"]).lead(|_, _| Ok(())).start()),
+            |store| drop(Shards::builder(store, "feeds", ["a", "b"]).lead(|_, term| idles(term)).start()),
         ];
         for program in programs {
             // On a busy machine, the instance can win before it is dropped.
@@ -244,7 +215,7 @@ fn a_short_lived_instance_that_has_led_followed_or_was_stopped_gets_no_warning()
     in_own_process(|| {
         let logged = warnings();
         let store = MemoryStore::new();
-        let start = || steady(&store).lead(|_| Ok(())).start().expect("valid options");
+        let start = || steady(&store).lead(idles).start().expect("valid options");
         let leader = start();
         leads(&leader);
         follows(&start());

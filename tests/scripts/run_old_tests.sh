@@ -62,6 +62,8 @@ unpack_release() {
     git archive "$commit" | tar -xm -C "$package/release"
     sed -i '1s/^/#![allow(warnings)] /' "$package"/release/tests/{local,server}/main.rs
     sed -i 's|env!("CARGO_MANIFEST_DIR")|concat!(&, "/release")|' "$package/release/tests/server/guide/examples.rs"
+    # The harness of 0.2.0 takes the changelog's step for leader work that returns.
+    sed -i 's/\.lead(|_| Ok(()))/.lead(|leadership| Ok(_ = leadership.lost().recv()))/' "$package/release/tests/harness/src/electors.rs"
     for path in $(listed skip); do leave_out "$path"; done
     listed skip >"$package/left-out"
 }

@@ -71,6 +71,12 @@ pub(super) enum Bug {
     DoubtIgnored,
     /// The lease is kept after a job has reported its failure.
     FailureIgnored,
+    /// The lease is kept after the leader work has returned.
+    ReturnIgnored,
+    /// The heartbeat stops watching when a spawned job returns.
+    IdleTermNotWatched,
+    /// It takes the silence after that for a hang.
+    IdleTermCountsAsHung,
     /// The heartbeat watches only leader work.
     CallbackJobNotWatched,
     /// A stop does not end the election.
@@ -220,6 +226,7 @@ impl Bug {
             | (Self::ReconnectIgnored, Input::NotificationsLost | Input::NotificationsRestored)
             | (Self::FailureIgnored, Input::JobFailed { .. })
             | (Self::StuckCallbackIgnored, Input::SetBlocked(true))
+            | (Self::ReturnIgnored, Input::WorkReturned { .. })
             | (Self::BlockedForGood, Input::SetBlocked(false))
             | (Self::FailedCleanUpIgnored, Input::CleanUpFailed)
             | (Self::FailedStepDownIgnored, Input::StepDownFailed { .. })
@@ -248,6 +255,8 @@ impl Bug {
             Self::WorkNotAwaited if job.hold == Some(Hold::LeaderWork) => job.hold = None,
             Self::WorkForgottenAfterGrace if it.work.is_some_and(|work| work.overran) => job.hold = None,
             Self::CallbackJobNotWatched if it.settings.ends_in_callback => job.alive_at = now.at,
+            Self::IdleTermNotWatched => job.idle_since = None,
+            Self::IdleTermCountsAsHung => job.alive_at = job.idle_since.take().unwrap_or(job.alive_at),
             Self::CallbacksNotAwaited if job.hold == Some(Hold::Callbacks) => job.hold = None,
             Self::CallbacksCountAsJob if job.hold == Some(Hold::Callbacks) => job.hold = Some(Hold::Guard),
             Self::JobCountsAsCallback if job.hold == Some(Hold::LeaderWork) => {
@@ -520,6 +529,9 @@ fn every_planted_bug_breaks_its_promise() {
         (BlockedForGood, Within, "nobody leads"),
         (FailedCleanUpIgnored, Within, "contends during its pause"),
         (FailureIgnored, Within, "its job is Failed"),
+        (ReturnIgnored, Within, "its work has returned"),
+        (IdleTermNotWatched, Within, "its job is Idle"),
+        (IdleTermCountsAsHung, Within, "for a hang"),
         (CallbackJobNotWatched, Within, "its job is Hung"),
         // A takeover is as fast as the lease allows.
         (RemainingTimeIgnored, Calm, "the takeover came"),

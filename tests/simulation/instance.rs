@@ -61,6 +61,10 @@ pub(super) struct Instance {
     /// Until then, each of its jobs fails, or hangs.
     pub(super) jobs_broken_until: Nanos,
     pub(super) jobs_hang: bool,
+    /// Until then, each of its jobs returns at once.
+    pub(super) jobs_return_until: Nanos,
+    /// The token of the last term whose job has returned.
+    pub(super) jobless_term: Option<u64>,
     pub(super) locked_out_until: Nanos,
     pub(super) packet_faults: PacketFaults,
     pub(super) hole_out: Nanos,
@@ -149,6 +153,8 @@ pub(super) enum JobCondition {
     /// It has reported a failure, and only cleans up.
     Failed,
     HungSince(Instant),
+    /// A job that a callback has spawned has returned. Only the callbacks are left.
+    IdleSince(Instant),
     /// The job may still run, so its guard stays.
     CleanUpPanicked,
 }
@@ -164,6 +170,10 @@ impl Work {
             overran: false,
             condition: JobCondition::Healthy,
         }
+    }
+
+    pub(super) fn idle_since(&self) -> Option<Instant> {
+        if let JobCondition::IdleSince(at) = self.condition { Some(at) } else { None }
     }
 
     pub(super) fn hung_since(&self) -> Option<Instant> {
@@ -211,6 +221,8 @@ impl Instance {
             clean_ups_panic_until: 0,
             jobs_broken_until: 0,
             jobs_hang: false,
+            jobs_return_until: 0,
+            jobless_term: None,
             locked_out_until: 0,
             packet_faults: PacketFaults::default(),
             hole_out: 0,

@@ -121,8 +121,10 @@ pub(super) enum FaultKind {
     PanickingCleanUp(usize),
     /// Its job finds a sign that its lease is gone.
     DoubtfulLease(usize),
-    /// Its leader work returns before the term ends.
+    /// Its leader work fails, or its callbacks' job ends unnoticed.
     WorkEnds(usize),
+    /// Its jobs return without an error: the running one, and each that starts before the end.
+    JobsReturn(usize),
     /// Its jobs fail, or hang under a heartbeat. A permanent fault outlasts all others.
     BrokenJobs { who: usize, hangs: bool, is_permanent: bool },
     /// Its election works, but it can open no connection for its job, or as a volunteer.
@@ -674,7 +676,7 @@ fn draw_fault(
             _ => (FaultKind::Jump(dice.below(4 * ttl) as i64 - 2 * ttl as i64), 0),
         };
     }
-    match dice.below(if go { 27 } else { 25 }) {
+    match dice.below(if go { 28 } else { 26 }) {
         0 | 1 => (FaultKind::Pause(who), lasts),
         2 => (FaultKind::Stall(who), lasts),
         3 | 4 => (FaultKind::Crash(who), lasts),
@@ -712,7 +714,8 @@ fn draw_fault(
         22 => (FaultKind::StuckCallback(who), lasts),
         23 => (FaultKind::PanickingCleanUp(who), lasts),
         24 => (FaultKind::DoubtfulLease(who), 0),
-        25 => (FaultKind::GoCrash, lasts),
+        25 => (FaultKind::JobsReturn(who), lasts),
+        26 => (FaultKind::GoCrash, lasts),
         _ => (FaultKind::GoStop, lasts),
     }
 }

@@ -18,7 +18,7 @@ pub(crate) struct Term<'a> {
 }
 
 pub(crate) enum Holder<'a> {
-    /// Dropping the sender lets the leader work return.
+    /// Dropping the sender lets the leader work return once the term has ended.
     Elector(&'a Elector, Sender<()>),
     /// A job of a crontab. Its term also ends when it should move to another machine, which a run need not fear.
     Shard { _guard: ReleaseGuard },

@@ -102,13 +102,17 @@ impl Builder {
     /// and `on_error`, and again each minute. The term goes on, since the callback may be warming up. To hand over if it hangs, set a
     /// [`heartbeat`](Self::heartbeat) and call [`Leadership::alive`] in the callback.
     ///
-    /// If the work returns `Ok(())` before its term ends, it is done for this term, and this instance goes on leading. If it
-    /// returns an error or panics, that is reported, and this instance steps down and does not contend for one `wait`.
+    /// **A term lasts no longer than its leader work.** If the work returns `Ok(())`, this instance steps down, once any
+    /// [spawned](Leadership::spawn) job and [guard](Leadership::hold_release) have ended too. That is no failure. A standby takes
+    /// over, or else this instance leads again after a short pause, which grows while the work keeps returning quickly. Work that
+    /// is due once in each term belongs in [`on_promote`](Self::on_promote).
+    ///
+    /// If the work returns an error or panics, that is reported, and this instance steps down and does not contend for one `wait`.
     ///
     /// The error from `check()`, `sleep()` or a fenced write is not a failure. That also holds inside an
     /// `anyhow::Error`, or any error that exposes it through `source()`, but not if you convert it to a string.
     ///
-    /// A second call replaces the work, with a warning.
+    /// A builder takes only one job. After a second, [`start`](Self::start) returns an error.
     ///
     /// Defaults to no work.
     ///
@@ -312,8 +316,11 @@ impl Builder {
     /// contends again one `wait` after the clean-up. If the job never returns, the process needs a restart:
     /// [`Elector::health`] fails once the grace period is over.
     ///
-    /// Leader work, a [spawned](Leadership::spawn) job and [`on_promote`](Self::on_promote) are watched from their start, for as long as
-    /// they run. With [`every`](Self::every), only the runs are, so give any other job its own elector and group.
+    /// Leader work, a [spawned](Leadership::spawn) job and [`on_promote`](Self::on_promote) are watched from their start.
+    /// With [`every`](Self::every), only the runs are, so give any other job its own elector and group.
+    ///
+    /// The watch goes on once the spawned jobs have returned. If no leader work runs and nothing calls `alive()` any more, nobody is
+    /// doing the job, so this instance steps down. That is no failure.
     ///
     /// A job on a thread of your own is watched from its first call of `alive()`, and in this instance's later terms from when
     /// `on_promote` has returned. So without leader work, call `alive()` in `on_promote` only if a job keeps calling it afterwards.
@@ -553,7 +560,8 @@ impl Builder {
     /// It has its own thread, so that no demotion waits for it, and can run at the same time as `on_promote` or `on_demote`.
     /// While 256 errors wait for it, further ones are only logged and counted.
     ///
-    /// Defaults to no callback.
+    /// Defaults to no callback. A [permanent](crate::election::ErrorKind::Permanent) error that reaches no logger or channel either is
+    /// written to standard error, once.
     pub fn on_error(mut self, mut callback: impl FnMut(Error) + Send + 'static) -> Self {
         self.settings.note_setter("on_error");
         self.settings.report_callbacks.on_error = Some(Box::new(move |_shard, error| callback(error)));

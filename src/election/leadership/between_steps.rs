@@ -80,8 +80,7 @@ impl Leadership {
         self.shared.set_alive(self.token);
     }
 
-    /// Whether this instance still leads in this term. In a job that returns a `Result`, prefer [`check`](Self::check): its
-    /// error says that the job was cut short, whereas `Ok(())` says that it is done.
+    /// Whether this instance still leads in this term. In a job that returns a `Result`, [`check`](Self::check) is shorter.
     ///
     /// [`for_test`](Self::for_test) has an example.
     #[doc(alias = "is_leader")]
@@ -121,6 +120,7 @@ impl Leadership {
     #[must_use]
     pub fn lost(&self) -> &Receiver<()> {
         self.note_wait_by_service_start();
+        self.note_may_know_end();
         &self.lost
     }
 }

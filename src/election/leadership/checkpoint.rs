@@ -215,9 +215,8 @@ impl Leadership {
             let is_restoring = is_own && state.keeps_lease && state.lease_until.is_none();
             drop(state);
 
-            let result = self.check_lease();
-            if result.is_ok() || !is_restoring || Instant::now() >= until {
-                return result;
+            if !is_restoring || Instant::now() >= until {
+                return self.check_lease();
             }
             thread::sleep(SHORTEST_PAUSE);
         }
@@ -226,7 +225,7 @@ impl Leadership {
     /// Fails unless this term holds the lease, for itself or for its clean-up.
     fn check_lease(&self) -> Result<(), Error> {
         let is_forked = self.shared.lock().process != process_id();
-        if self.is_protected() && !is_forked { Ok(()) } else { Err(Error::not_leading(self.token)) }
+        if self.is_protected() && !is_forked { Ok(()) } else { Err(self.not_leading()) }
     }
 }
 

@@ -121,8 +121,8 @@ impl Fence {
         commands: &Pipeline,
     ) -> Result<T, Error> {
         // During a handover the term is invalid, but its job may still save a last checkpoint.
-        if !self.leadership.is_valid() && !self.leadership.is_handing_over() {
-            return Err(Error::not_leading(self.leadership.token()));
+        if self.leadership.remaining_unnoticed().is_zero() && !self.leadership.is_handing_over() {
+            return Err(self.leadership.not_leading());
         }
         let words = split_into_words(commands)?;
 
@@ -273,6 +273,7 @@ impl Fence {
             self.leadership.step_down();
             log::warn!("stepping down because a fenced write with token {token} was rejected: {cause}");
         }
+        self.leadership.note_may_know_end();
         Error::fence_rejected(token, cause)
     }
 }

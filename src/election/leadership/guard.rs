@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::thread;
 
 use super::Leadership;
+use super::state::GuardNews;
 use crate::election::model::{Error, Hold, ReaderHold};
 
 thread_local! {
@@ -75,14 +76,14 @@ impl Leadership {
     /// ```
     #[doc(alias = "guard")]
     pub fn hold_release(&self) -> Result<ReleaseGuard, Error> {
-        self.shared().try_add_guard(self.token(), Hold::Guard)?;
+        self.shared().try_add_guard(self.token(), Hold::Guard).inspect_err(|_| self.note_may_know_end())?;
         let mut guard = ReleaseGuard::counted(self, Hold::Guard);
         // A guard that a destructor takes during a panic must not fail the term for that earlier panic.
         guard.fails_on_panic = !thread::panicking();
         Ok(guard)
     }
 
-    /// The guard for the work of `Elector::run`. Fails if the term has ended, or other leader work is running.
+    /// The guard for the work of `Elector::run`. Fails if the term has ended.
     pub(crate) fn hold_for_work(&self) -> Result<ReleaseGuard, Error> {
         self.shared().try_add_guard(self.token(), Hold::LeaderWork)?;
         Ok(ReleaseGuard::counted(self, Hold::LeaderWork))
@@ -171,7 +172,8 @@ impl ReleaseGuard {
 }
 
 impl Drop for ReleaseGuard {
-    /// Lets the release go ahead if this is the last guard. If a panic drops the guard, the term fails first.
+    /// Lets the release go ahead if this is the last guard, and ends a term whose leader work has returned. If a panic
+    /// drops the guard, the term fails first.
     fn drop(&mut self) {
         if self.fails_on_panic && thread::panicking() {
             // Tells `stop_job`, if it catches this panic, that the code that panicked held a guard.
@@ -184,9 +186,11 @@ impl Drop for ReleaseGuard {
         self.leadership.note_check_by_service_start();
 
         let shared = self.leadership.shared();
-        let is_release_waiting = shared.remove_guard(self.hold);
-        if is_release_waiting && self.wakes_driver {
-            shared.wake_driver_after_term(self.leadership.token());
+        let token = self.leadership.token();
+        match (shared.remove_guard(self.hold), &shared.link) {
+            (GuardNews::ReleaseMayBeDue, _) if self.wakes_driver => shared.wake_driver_after_term(token),
+            (GuardNews::WorkReturned, Some(link)) => (link.work_returned)(token),
+            _ => {}
         }
     }
 }

@@ -4,6 +4,8 @@
 //! work, a spawned job and `on_promote` are watched from their start, but a task runner's chores are not. A job on the
 //! user's own thread is watched once it has called `alive()`, in this term or an earlier one.
 //!
+//! Once the spawned jobs have returned, the term is *idle*. Silence still ends it, but is no hang.
+//!
 //! `alive()` and `sleep()` count from every thread. A thread that paces the job and a bystander make the same calls, so we
 //! cannot tell them apart. What we know of the threads therefore decides only what is logged.
 
@@ -27,6 +29,7 @@ pub(crate) struct Heartbeat {
     is_watched: bool,
     /// How many jobs are running: the leader work, and those of `Leadership::spawn`.
     jobs: usize,
+    has_spawned: bool,
     is_in_on_promote: bool,
     /// Whether the last job has returned, and nothing has called `alive()` since. Silence is then no sign of a hang.
     is_done: bool,
@@ -82,6 +85,7 @@ impl Heartbeat {
         Self {
             is_watched: false,
             jobs: 0,
+            has_spawned: false,
             is_in_on_promote: false,
             is_done: false,
             awaits_start: false,
@@ -97,6 +101,11 @@ impl Heartbeat {
     pub(super) fn alive_at(&self) -> Option<Instant> {
         let job_runs = self.is_watched && !self.is_done && !self.awaits_start;
         (job_runs || self.is_in_on_promote).then(|| self.latest_sign())
+    }
+
+    /// The last sign of life, if the term is idle.
+    pub(super) fn idle_since(&self) -> Option<Instant> {
+        (self.has_spawned && self.is_done && !self.is_in_on_promote).then(|| self.latest_sign())
     }
 
     /// The last sign of life, or the end of any sleep.
@@ -217,8 +226,13 @@ impl Heartbeat {
         self.count_calling_thread();
     }
 
+    pub(super) fn job_spawned(&mut self) {
+        self.job_began();
+        self.has_spawned = true;
+    }
+
     /// Counts a job, which is watched from now on. If no other is, silence counts from now.
-    pub(super) fn job_began(&mut self) {
+    fn job_began(&mut self) {
         if !self.is_watched || self.is_done {
             self.progress();
         }
@@ -227,10 +241,13 @@ impl Heartbeat {
         self.is_done = false;
     }
 
-    /// Counts one job fewer. After the last one, nothing is left to give signs of life, so the watch is suspended.
+    /// Counts one job fewer. After the last one nothing can hang, and the term is idle from now.
     pub(super) fn job_returned(&mut self) {
         self.jobs -= 1;
         self.is_done = self.jobs == 0;
+        if self.is_done {
+            self.progress();
+        }
     }
 
     /// Forgets the leader work's thread, which only starts and stops a service. If that thread counted, a service whose

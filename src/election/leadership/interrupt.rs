@@ -127,7 +127,9 @@ impl CallOwner for Leadership {
     }
 
     fn end_signal(&self) -> &Receiver<()> {
-        self.lost()
+        // Unlike `lost()`, this tells a run of `every` nothing yet.
+        self.note_wait_by_service_start();
+        &self.lost
     }
 
     fn time_left(&self) -> Duration {

@@ -1,19 +1,22 @@
 //! One run of `every`: its due time, what it has spawned, and whether any part of it has given up.
 //!
 //! `every` runs the user's function once in each period. A run succeeds only if that function and all the jobs that it
-//! has spawned do. Otherwise it has a *setback*.
+//! has spawned do. Otherwise it has a *setback*. A run that has been told that its term has ended is unfinished, too.
 
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
+use std::thread;
 use std::time::Duration;
 
 use super::Leadership;
 use super::heartbeat::Heartbeat;
-use crate::base::locked;
-use crate::election::model::Reason;
+use super::state::RunInProgress;
+use crate::base::{MayKnowEnd, locked};
+use crate::election::model::{Error, Reason};
 
 /// Shared by the run's `Leadership` and its clones.
 pub(crate) struct RunScope {
     due_since_epoch: Duration,
+    may_know_end: Arc<MayKnowEnd>,
     state: Mutex<ScopeState>,
     changed: Condvar,
 }
@@ -46,15 +49,28 @@ impl RunScope {
     pub(crate) fn setback(&self) -> Option<Setback> {
         locked(&self.state).setback.clone()
     }
+
+    /// Whether the run has been told that its term has ended, or has the channel that would tell it.
+    pub(crate) fn may_know_end(&self) -> bool {
+        self.may_know_end.get()
+    }
 }
 
 impl Leadership {
     /// Begins a run of `every`, which the heartbeat watches from now on. Returns the handle for the user's function, and
     /// the scope in which that handle and its clones record their spawned jobs and setbacks.
     pub(crate) fn begin_run(&self, due_since_epoch: Duration) -> (Self, Arc<RunScope>) {
-        self.shared.lock().is_in_run = true;
+        let may_know_end = Arc::<MayKnowEnd>::default();
+        let run = RunInProgress { thread: thread::current().id(), may_know_end: Arc::clone(&may_know_end) };
+        self.shared.lock().run = Some(run);
         self.alive();
-        let scope = Arc::new(RunScope { due_since_epoch, state: Mutex::default(), changed: Condvar::new() });
+
+        let scope = Arc::new(RunScope {
+            due_since_epoch,
+            may_know_end,
+            state: Mutex::default(),
+            changed: Condvar::new(),
+        });
         let mut of_run = self.clone();
         of_run.run = Some(Arc::clone(&scope));
         (of_run, scope)
@@ -67,13 +83,29 @@ impl Leadership {
 
     /// Notes that a run of `every` is over. The heartbeat pauses until the next one.
     pub(crate) fn end_run(&self) {
-        self.shared.lock().is_in_run = false;
+        self.shared.lock().run = None;
         self.with_heartbeat(Heartbeat::await_start);
     }
 
     /// Whether the term has ended because the run hung, as opposed to an interruption that was not the run's fault.
     pub(crate) fn has_run_missed_heartbeat(&self) -> bool {
         self.shared.lock().run_interrupted_by == Some(Reason::Silent)
+    }
+
+    /// Notes that the caller has been told that the term has ended, or has the channel that would tell it. Does nothing
+    /// outside a run of `every`.
+    pub(super) fn note_may_know_end(&self) {
+        if let Some(scope) = &self.run {
+            scope.may_know_end.set(true);
+        }
+        // The run's own thread may use any handle, even that of an earlier run.
+        self.shared.lock().note_caller_may_know_end();
+    }
+
+    /// The error for a call that is refused because the term has ended.
+    pub(super) fn not_leading(&self) -> Error {
+        self.note_may_know_end();
+        Error::not_leading(self.token)
     }
 
     /// Makes the run wait for a spawned job, until the result is dropped. `None` outside a run of `every`.

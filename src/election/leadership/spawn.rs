@@ -22,8 +22,9 @@ impl Leadership {
     ///   serves one client must therefore handle that client's errors itself.
     /// - The term also fails if the system refuses the thread.
     /// - An error after the end of the term is still reported.
-    /// - If it returns `Ok(())`, the instance goes on leading.
-    /// - All jobs of a term share one [`heartbeat`](crate::election::Builder::heartbeat), from the first one's start until the last has returned.
+    /// - If it returns `Ok(())`, the instance goes on leading, unless the term's leader work has returned and this was its last job.
+    /// - All jobs of a term share one [`heartbeat`](crate::election::Builder::heartbeat), from the first one's start. Silence
+    ///   after the last has returned ends the term, too.
     ///
     /// Does nothing if the term has ended, or the elector is stopping.
     ///
@@ -64,7 +65,7 @@ impl Leadership {
             return;
         };
 
-        self.with_heartbeat(Heartbeat::job_began);
+        self.with_heartbeat(Heartbeat::job_spawned);
         // If the caller is a run of `every`, that run lasts until this value is dropped.
         let run_waits_for_job = self.count_job_in_run();
         let body = move || {

@@ -19,6 +19,7 @@ use std::sync::{Arc, PoisonError, Weak};
 #[cfg(not(loom))]
 use std::sync::{Condvar, Mutex, MutexGuard};
 use std::task::Waker;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, Sender, bounded, never};
@@ -27,7 +28,7 @@ use loom::sync::{Condvar, Mutex, MutexGuard};
 
 use super::heartbeat::{Heartbeat, HeartbeatWarning};
 use super::{CommonState, Leadership, Ownership};
-use crate::base::{BlockingCalls, CallStage, Instant, caught, log, process_id};
+use crate::base::{BlockingCalls, CallStage, Instant, MayKnowEnd, caught, log, process_id};
 use crate::election::model::{
     Answer, Error, ErrorKind, Group, Hold, InstanceId, KnownCheckpoint, LeaseOperation, Measurements, Reason,
     Role, Status,
@@ -61,6 +62,16 @@ pub(crate) enum OnPromoteWait {
     TimedOut,
 }
 
+/// What the driver must hear after a guard is dropped.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum GuardNews {
+    None,
+    /// The term lasts, but its leader work and all other jobs have returned.
+    WorkReturned,
+    /// The release was waiting for it.
+    ReleaseMayBeDue,
+}
+
 /// Whether the user's code still needs the lease of the latest term.
 #[derive(Clone, Copy, Default)]
 pub(crate) enum LeaseUse {
@@ -90,6 +101,8 @@ pub(crate) struct DriverLink {
     pub(crate) ask: Box<AskFunction>,
     /// Reports that the job of the term with this token has failed.
     pub(crate) fail: Box<dyn Fn(u64, Error, IfEnded) + Send + Sync>,
+    /// Reports that the leader work of the term with this token has returned, and that no other job runs.
+    pub(crate) work_returned: Box<dyn Fn(u64) + Send + Sync>,
     /// Reports a fence's token. The driver ends the present term if its token is smaller.
     pub(crate) fence_ahead: Box<dyn Fn(u64) + Send + Sync>,
     /// Reports an error that does not end the term.
@@ -128,8 +141,8 @@ pub(super) struct ElectorState {
     heartbeat: Option<Heartbeat>,
     /// The token of the last term in which a service's start has returned.
     pub(super) started_service: Option<u64>,
-    /// Whether a run of `every` is in progress.
-    pub(super) is_in_run: bool,
+    /// The run of `every` that is in progress.
+    pub(super) run: Option<RunInProgress>,
     /// Why the last term ended, if it did so during such a run.
     pub(super) run_interrupted_by: Option<Reason>,
     /// The calls of `interruptible` by their term's token. A stuck callback's call can outlast several terms.
@@ -186,6 +199,12 @@ pub(super) struct ProvenTerm {
     restored: (Sender<()>, Receiver<()>),
 }
 
+/// A run of `every`. Its function may also ask about the term through another handle than its own.
+pub(super) struct RunInProgress {
+    pub(super) thread: ThreadId,
+    pub(super) may_know_end: Arc<MayKnowEnd>,
+}
+
 /// The guards of one election. They all belong to its latest term, because no term begins while one exists.
 #[derive(Debug, Default)]
 pub(super) struct Guards {
@@ -199,6 +218,8 @@ pub(super) struct Guards {
     has_failed_clean_up: bool,
     /// Whether the user's code has taken a guard in the latest term. If so, the guards tell us when its job ends.
     pub(super) covers_job: bool,
+    /// Whether the latest term's leader work has returned. The term then ends with its last job.
+    has_work_returned: bool,
     /// Whether the user's code has taken a guard in any term. If so, `stop()` must allow for the grace period.
     was_ever_taken: bool,
     /// The machine has ended the term and may have released its lease, so a new guard would protect nothing.
@@ -256,6 +277,7 @@ impl ElectorState {
         self.time_in_calls = Duration::ZERO;
         self.lease_until = Some(term.deadline);
         self.guards.covers_job = false;
+        self.guards.has_work_returned = false;
         self.guards.reader_may_work = true;
         self.status.overrun = None;
         self.heartbeat = Some(Heartbeat::unwatched(term.since));
@@ -333,6 +355,22 @@ impl ElectorState {
         self.term.as_mut().filter(|term| term.token == token)
     }
 
+    /// Notes that the calling thread may know of the term's end, if it is that of a run of `every`.
+    pub(super) fn note_caller_may_know_end(&self) {
+        if let Some(run) = self.run.as_ref().filter(|run| run.thread == thread::current().id()) {
+            run.may_know_end.set(true);
+        }
+    }
+
+    /// The valid term, for a caller that asks whether this instance leads. That may be a run of `every`.
+    fn term_for_caller(&self) -> Option<&ProvenTerm> {
+        let term = self.valid_term();
+        if term.is_none() {
+            self.note_caller_may_know_end();
+        }
+        term
+    }
+
     /// The present term, if it is valid now. The clock decides, because the driver may be late in ending a term.
     fn valid_term(&self) -> Option<&ProvenTerm> {
         self.term.as_ref().filter(|term| Instant::now() < term.ends_at())
@@ -374,11 +412,11 @@ impl SharedState {
     }
 
     pub(crate) fn is_leader(&self) -> bool {
-        self.lock().valid_term().is_some()
+        self.lock().term_for_caller().is_some()
     }
 
     pub(crate) fn leadership(self: &Arc<Self>) -> Option<Leadership> {
-        self.lock().valid_term().map(|term| self.leadership_of(term))
+        self.lock().term_for_caller().map(|term| self.leadership_of(term))
     }
 
     /// Waits until this instance leads, for at most `timeout`.
@@ -550,7 +588,7 @@ impl SharedState {
     /// recorded.
     pub(crate) fn note_demotion(&self, reason: Reason) {
         let mut state = self.lock();
-        state.run_interrupted_by = state.is_in_run.then_some(reason);
+        state.run_interrupted_by = state.run.is_some().then_some(reason);
     }
 
     /// Ends the term, and then notifies [`Leadership::lost`]. Returns the time at which the term became invalid.
@@ -788,6 +826,11 @@ impl SharedState {
         }
     }
 
+    /// See [`Heartbeat::idle_since`].
+    pub(crate) fn idle_since(&self) -> Option<Instant> {
+        self.lock().heartbeat.as_ref()?.idle_since()
+    }
+
     /// Looks for a use of the heartbeat that would hide a hang, and returns the warning to log. Marks that warning as
     /// logged. `max_silence` is the user's `heartbeat` option.
     pub(crate) fn take_heartbeat_warning(
@@ -889,8 +932,6 @@ impl SharedState {
             // From now on, the guards tell us when this term's job ends. `Leadership::stop_job` relies on that.
             state.guards.covers_job = true;
             state.guards.was_ever_taken = true;
-        } else if state.guards.counts.contains_key(&hold) {
-            return Err(Error::work_runs_already(token));
         }
         *state.guards.counts.entry(hold).or_default() += 1;
         Ok(())
@@ -901,17 +942,31 @@ impl SharedState {
         *self.lock().guards.counts.entry(hold).or_default() += 1;
     }
 
-    /// Counts one guard fewer. Returns whether the driver must be woken, because the release was waiting for the last
-    /// guard of this kind.
-    pub(super) fn remove_guard(&self, hold: Hold) -> bool {
+    /// Counts one guard fewer.
+    pub(super) fn remove_guard(&self, hold: Hold) -> GuardNews {
         let mut state = self.lock();
         let count = state.guards.counts.entry(hold).or_insert(1);
         *count -= 1;
         if *count > 0 {
-            return false;
+            return GuardNews::None;
         }
         state.guards.counts.remove(&hold);
-        state.guards.has_term_ended && state.outcome.is_none()
+
+        let was_last_job = hold.is_job() && !state.guards.hold().is_some_and(Hold::is_job);
+        if state.outcome.is_some() {
+            GuardNews::None
+        } else if state.guards.has_term_ended {
+            GuardNews::ReleaseMayBeDue
+        } else if was_last_job && state.guards.has_work_returned && !state.guards.is_stopping {
+            GuardNews::WorkReturned
+        } else {
+            GuardNews::None
+        }
+    }
+
+    /// Notes that the leader work has returned. Its guard must still exist.
+    pub(crate) fn note_work_returned(&self) {
+        self.lock().guards.has_work_returned = true;
     }
 
     /// Notes that the program reads the channel of demotions, so that releases wait for it.

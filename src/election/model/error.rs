@@ -16,8 +16,8 @@ use crate::redis::{CallError, ErrorClass, ErrorCode};
 
 /// What leader work returns. The `?` operator converts any error that is `Send` and `Sync`, an `anyhow::Error` or a string.
 ///
-/// `Ok(())` means that there is nothing more to do in this term, and the instance goes on leading. After an error it steps down
-/// and does not contend for one `wait`, so that another instance can try.
+/// After `Ok(())` from [`lead`](crate::election::Builder::lead), the instance steps down, since nobody is doing the job any more.
+/// After an error it also reports a failure, and does not contend for one `wait`, so that another instance can try.
 ///
 /// The error of [`Leadership::check`](crate::election::Leadership::check) is not a failure, even if `anyhow` or your own error type wraps it.
 ///
@@ -255,6 +255,14 @@ impl Error {
         Self::system(format!("could not spawn the thread {name}; the system's limits may be reached"), error)
     }
 
+    /// `Elector::run` is called although there is this other leader work.
+    pub(crate) fn run_beside(other_work: &str) -> Self {
+        Self::options(format!(
+            "run() is called beside {other_work}, but a term has only one job; start its work with Leadership::spawn, \
+             or give it an elector and a group of its own"
+        ))
+    }
+
     pub(crate) fn stopped() -> Self {
         Self::new(ErrorKind::Stopped, "the elector has been stopped; build a new one to contend again")
     }
@@ -321,6 +329,7 @@ impl Error {
         let code = error.code().map(|code| ErrorCode::parse(code, error.detail().unwrap_or_default()));
         let kind = if is_transient(&error, code) { ErrorKind::Transient } else { ErrorKind::Permanent };
 
+        let is_dropped = error.is_connection_dropped();
         let message = match code {
             Some(ErrorCode::CrossSlot) => {
                 "the fenced write spans several slots; give all keys the tag from Leadership::hash_tag(), \
@@ -338,12 +347,18 @@ impl Error {
             _ if error.is_timeout() => {
                 "the fenced write got no reply in time, and may still run; reconnect before the next one"
             }
-            _ if error.is_connection_dropped() => {
+            _ if is_dropped => {
                 "the fenced write lost its connection; after a failover or restart, reconnect to the current primary"
             }
             _ => "the fenced write failed",
         };
-        Self::new(kind, message).with_source(error)
+        let failed = Self::new(kind, message);
+        if is_dropped {
+            // The message names this cause, and the `redis` crate's error already has its text twice in its chain.
+            Self { source: Some(Arc::new(Cause::Ours(Box::new(error)))), ..failed }
+        } else {
+            failed.with_source(error)
+        }
     }
 
     /// The callback of this name, or the leader work, has panicked.
@@ -437,13 +452,6 @@ impl Error {
     /// which could go on for ever.
     pub(crate) fn is_panic_of(&self, callback: &str) -> bool {
         self.panicked == Some(callback)
-    }
-
-    pub(crate) fn work_runs_already(token: u64) -> Self {
-        let message = format!(
-            "leader work runs already under token {token}; use only one of lead(), service(), every() and a call of run() at a time"
-        );
-        Self::new(ErrorKind::Permanent, message)
     }
 
     /// The user's code has outlived its grace period, and its term ended `since_end` ago.
@@ -683,6 +691,17 @@ impl StdError for Error {
 mod tests {
     use super::*;
     use crate::redis::Outcome;
+
+    /// The `redis` crate's error and its own source have the same text.
+    #[test]
+    fn a_fenced_write_that_lost_its_connection_adds_no_copy_of_its_cause() {
+        let closed = redis::RedisError::from(std::io::Error::from(std::io::ErrorKind::UnexpectedEof));
+        let error = Error::fenced_write(closed);
+        assert!(error.to_string().contains("lost its connection"), "{error}");
+        assert!(error.source().is_some_and(|source| source.is::<redis::RedisError>()));
+        let chain = format!("{:#}", anyhow::Error::new(error));
+        assert_eq!(chain.matches("unexpected end of file").count(), 2, "{chain}");
+    }
 
     #[test]
     fn an_error_names_the_act_the_object_and_the_cause_once_each() {

@@ -1,6 +1,17 @@
-//! Warns about names that look like another name.
+//! Names that look like another name.
 
+use super::Error;
 use crate::base::log::{self, WarnOnce};
+
+/// Fails if a name has a control character. One machine's stray line ending would elect a second leader.
+pub(crate) fn refuse_controls(what: &str, name: &str) -> Result<(), Error> {
+    if !name.contains(char::is_control) {
+        return Ok(());
+    }
+    Err(Error::options(format!(
+        "the {what} has a control character, such as a line ending from a file; remove it from {name:?}"
+    )))
+}
 
 /// Logs a warning, once, if a name seems to carry stray characters from an env file or the clipboard. `noun` says what
 /// is being named, such as "group" or "shard".

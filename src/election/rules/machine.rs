@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!             won in time              step down, stop, lost, expired,
-//!        ┌──────────────────┐          renewal error, the job failed or hangs
+//!        ┌──────────────────┐          renewal error, the job returned, failed or hangs
 //!        │                  ▼              │
 //!  ┌───────────┐       ┌─────────┐         │   ┌───────────┐  stopping   ┌─────────┐
 //! ─▶ Following │       │ Leading │─────────┴──▶│ Releasing │────────────▶│ Stopped │

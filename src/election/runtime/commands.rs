@@ -27,6 +27,8 @@ pub(crate) enum Command {
     Rebalance { longest_start: Duration },
     /// The user's code is done with this term. End the term if it still lasts, and check whether its release can go ahead.
     DoneWithTerm { token: u64 },
+    /// The leader work of this term has returned, and so has every other job.
+    WorkReturned { token: u64 },
     /// The job of this term has failed.
     Fail { token: u64, error: Error, if_ended: IfEnded },
     /// A fence has rejected a term, because it has seen this larger token.

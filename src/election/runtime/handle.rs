@@ -51,15 +51,6 @@ impl ElectionHandle {
         self.warnings.log_as(topic, &format_args!("group {:?}: {message}", self.group.name()));
     }
 
-    /// Warns that `Elector::run` is called although there is this other leader work.
-    pub(crate) fn log_run_beside(&self, other_work: &str) {
-        let message = format!(
-            "run() is called beside {other_work}, but a term has only one job, so it fails when the two meet; \
-             start its work with Leadership::spawn, or give it an elector and a group of its own"
-        );
-        self.log_counted(Topic::SecondJob, &message);
-    }
-
     /// Shows an error in the status, and passes it to `on_error`.
     pub(super) fn record_error(self: &Arc<Self>, error: &Error) {
         let last_error = (error.clone(), Instant::now());
@@ -92,6 +83,9 @@ pub(super) fn new_shared_state(
         Box::new(move |token, error, if_ended| driver.send_surely(Command::Fail { token, error, if_ended }));
 
     let driver = commands.clone();
+    let work_returned = Box::new(move |token| driver.send_surely(Command::WorkReturned { token }));
+
+    let driver = commands.clone();
     let fence_ahead = Box::new(move |highest| driver.send_surely(Command::FenceAhead { highest }));
 
     let driver = commands.clone();
@@ -104,6 +98,7 @@ pub(super) fn new_shared_state(
     let renew_now = Box::new(move || driver.send(Command::RenewNow));
 
     let spawn = Box::new(move |name: &str, body| threads.spawn(name, body));
-    let link = DriverLink { group, id, ask, fail, fence_ahead, report, renew_now, spawn, common };
+    let link =
+        DriverLink { group, id, ask, fail, work_returned, fence_ahead, report, renew_now, spawn, common };
     Arc::new(SharedState::new(done_with_term).with_link(link))
 }

@@ -4,6 +4,7 @@ use super::callbacks::Callbacks;
 use super::callbacks::reports::ReportCallbacks;
 use super::work::{WorkFunction, WorkKind};
 use crate::base::{SetterCalls, log};
+use crate::election::model::names::refuse_controls;
 use crate::election::model::{Error, Group, Identity, Options};
 use crate::election::store::{LeaseStore, lease_prefix_of};
 
@@ -20,7 +21,7 @@ pub(crate) struct Settings {
     pub(crate) ignores_late_work: bool,
     /// The leader work. More than one is an error.
     works: Vec<(WorkKind, Result<WorkFunction, Error>)>,
-    /// The calls of `lead`, `on_promote` and the like. A second call replaces the function.
+    /// The calls of `on_promote` and the like. A second call replaces the function.
     setters: SetterCalls,
 }
 
@@ -41,23 +42,23 @@ impl Settings {
     }
 
     /// The group with its keys. Fails if its name or its lease key is unusable.
+    ///
+    /// Only an instance refuses control characters, so that the record of such a group can still be read and forgotten.
     pub(crate) fn checked_group(&self) -> Result<Group, Error> {
-        Group::under(self.store.as_deref().ok().and_then(lease_prefix_of), &self.group)
+        let prefix = self.store.as_deref().ok().and_then(lease_prefix_of);
+        refuse_controls("group's name", &self.group)?;
+        refuse_controls("lease prefix", prefix.unwrap_or_default())?;
+        Group::under(prefix, &self.group)
     }
 
     /// Adds leader work. Setters cannot fail, so [`work`](Self::work) reports any conflict later.
     pub(crate) fn add_work(&mut self, kind: WorkKind, work: Result<WorkFunction, Error>) {
-        // Programs rely on a second `lead` replacing the first, so that gets a warning instead of an error.
-        if kind == WorkKind::Lead {
-            self.works.retain(|(earlier, _)| *earlier != kind);
-            self.note_setter("lead");
-        }
         self.works.push((kind, work));
         // Sorted, so that a conflict gives the same error in whichever order the setters were called.
         self.works.sort_by_key(|(kind, _)| *kind);
     }
 
-    /// Counts a call of `lead`, `on_promote` or the like, so that the start can warn if it was repeated.
+    /// Counts a call of `on_promote` or the like, so that the start can warn if it was repeated.
     pub(crate) fn note_setter(&mut self, setter: &'static str) {
         self.setters.note(setter);
     }
@@ -106,7 +107,9 @@ fn conflict_error(first: WorkKind, second: WorkKind) -> Error {
         format!("{} and {} are both set", first.name(), second.name())
     };
     let remedy = match (first, second) {
-        (_, WorkKind::Every) => "give each job an elector and a group of its own",
+        (WorkKind::Lead, WorkKind::Lead) | (_, WorkKind::Every) => {
+            "give each job an elector and a group of its own"
+        }
         (WorkKind::Service, WorkKind::Service) => "let one call start and stop all services",
         _ => "start the work of one from the other",
     };

@@ -43,8 +43,8 @@ pub(super) enum Topic {
     SlowCallback,
     /// A reader has kept its demotion for the whole grace period.
     KeptDemotion,
-    /// `Elector::run` is called beside other leader work.
-    SecondJob,
+    /// A term has ended because its jobs had returned.
+    JobsReturned,
     /// A clean-up has outlasted the grace period.
     Overrun,
     UnfinishedCleanUp,

@@ -139,7 +139,7 @@ impl LeaderWork {
     /// Runs `work` for one term on the calling thread. Its error ends the term, and so does its panic, which then
     /// continues to unwind.
     ///
-    /// Fails only if the term has ended, or other work is running.
+    /// Fails only if the term has ended.
     pub(crate) fn run_here(
         &self,
         leadership: Leadership,
@@ -167,7 +167,8 @@ impl LeaderWork {
     }
 }
 
-/// Calls `work` once `on_promote` has returned, and reports the failure that it returns.
+/// Calls `work` once `on_promote` has returned, and reports the failure that it returns. Without one, the term ends with
+/// its last job. Only the user's own loop returns early: a service, `every` and the chores wait for the term's end.
 fn perform(
     leadership: &Leadership,
     kind: WorkKind,
@@ -190,8 +191,9 @@ fn perform(
     if !is_chores {
         leadership.with_heartbeat(|heartbeat| heartbeat.work_returned());
     }
-    if let Some(error) = failure {
-        leadership.report_failure(error);
+    match failure {
+        Some(error) => leadership.report_failure(error),
+        None => leadership.shared().note_work_returned(),
     }
 }
 

@@ -73,6 +73,8 @@ const LONGEST_NAME: usize = 256;
 /// - **A shard is free.** The healthy instance to which it is assigned takes it within a quarter of the ttl,
 ///   usually within milliseconds. After one ttl (plus the longest ttl in strict mode), any instance that
 ///   knows it and has room may take it.
+/// - **A shard's leader work returns.** The instance gives that shard up, and takes it again after a short pause,
+///   unless another has.
 /// - **A shard's job fails, hangs or calls `step_down()`**, or its renewal fails under `Demote`. That shard
 ///   moves, and the instance avoids it for one `wait`. Meanwhile, the instance takes others' surplus only if
 ///   failing shards have kept it well below its share for `wait` plus a ttl.
@@ -142,7 +144,7 @@ impl Shards {
         self.send(ShardsCommand::WaitUntilReady(deadline, done))?;
         select! {
             recv(answer) -> outcome => if let Ok(outcome) = outcome {
-                return outcome;
+                return outcome.inspect_err(|error| self.runtime.note_returned(error));
             },
             recv(self.coordinator_ended) -> _ => {}
             default(timeout) => {}

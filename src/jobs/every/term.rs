@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::job::EveryJob;
 use super::ledger::{DueCheck, Ledger, UpcomingRun};
 use crate::base::{
-    Backoff, Instant, between, defer_on_this_thread, locked, log, message_of, since_epoch, unix_us,
-    with_causes,
+    Backoff, Instant, UNFINISHED, between, defer_on_this_thread, locked, log, message_of, since_epoch,
+    unix_us, with_causes,
 };
 use crate::election::{
     Error, ErrorKind, GroupAddress, Leadership, LockoutWatch, RunScope, Setback, WorkResult,
@@ -140,6 +140,7 @@ impl<'a> EveryTerm<'a> {
 
     /// A run's outcome, and its detail for the history.
     fn outcome_of(&self, result: &thread::Result<WorkResult>, scope: &RunScope) -> (RunOutcome, String) {
+        let was_told = scope.may_know_end() && !self.leadership.is_valid();
         match result {
             Err(panic) => (RunOutcome::Failed, format!("panicked: {}", message_of(&**panic))),
             Ok(Err(error)) if !self.leadership.only_says_term_ended(&**error) => {
@@ -147,11 +148,12 @@ impl<'a> EveryTerm<'a> {
             }
             Ok(result) => match scope.setback() {
                 Some(Setback::Failed(error)) => (RunOutcome::Failed, error),
-                None if result.is_ok() => (RunOutcome::Succeeded, String::new()),
+                None if result.is_ok() && !was_told => (RunOutcome::Succeeded, String::new()),
                 // As an interruption, a run that always hangs would escape its backoff.
-                _ if self.job.backoff.get().is_some() && self.leadership.has_run_missed_heartbeat() => {
+                _ if self.leadership.has_run_missed_heartbeat() => {
                     (RunOutcome::Failed, "it missed its heartbeat".to_owned())
                 }
+                None if result.is_ok() => (RunOutcome::Interrupted, UNFINISHED.to_owned()),
                 _ => (RunOutcome::Interrupted, "its term ended".to_owned()),
             },
         }

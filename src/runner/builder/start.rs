@@ -113,8 +113,12 @@ impl Builder {
             shared.leader_parts(self.policy, &self.callbacks, &workload.schedules);
 
         let election = configure_election(redis, self.group, &shared.settings, self.election)?;
+        let has_on_error = self.callbacks.error.is_some();
         let event_threads = self.callbacks.into_threads(&shared.callbacks, events);
         let elector = start_elector(election, chores)?;
+        if has_on_error {
+            elector.note_listener();
+        }
 
         // If anything fails from here on, dropping the task runner ends what has started.
         let runner = TaskRunner::new(shared.into_instance(workload, elector, &client), client);

@@ -9,7 +9,7 @@ use crossbeam_channel::Receiver;
 
 use super::handle::Client;
 use super::test_queue::TestRun;
-use crate::base::{CallOwner, Instant, from_unix_ms, locked, log};
+use crate::base::{CallOwner, Instant, UNFINISHED, from_unix_ms, locked, log};
 use crate::election::Elector;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Effects;
@@ -330,7 +330,7 @@ impl Context {
     /// ```
     #[must_use]
     pub fn cancelled(&self) -> &Receiver<()> {
-        self.run().set_may_know_end(true);
+        self.run().may_know_end.set(true);
         self.end_signal()
     }
 
@@ -404,19 +404,19 @@ impl Context {
     /// Fails if the handler, which has just returned `Ok`, may have done so early because it was asked to end.
     pub(super) fn check_finished(&self) -> Result<(), Error> {
         // A cancelled task ends whatever it returns.
-        let may_be_unfinished = self.run().may_know_end() && self.entry.cancelled_at().is_none();
+        let may_be_unfinished = self.run().may_know_end.get() && self.entry.cancelled_at().is_none();
         let Some(end) = may_be_unfinished.then(|| self.check().err()).flatten() else { return Ok(()) };
         let advice = match end.kind() {
             ErrorKind::Overrun => "; to stop early and succeed, return before deadline()",
             _ => "",
         };
-        let what = format!("it returned Ok after it was asked to end, so its work may be unfinished{advice}");
+        let what = format!("{UNFINISHED}{advice}");
         Err(Error::new(end.kind(), what))
     }
 
     /// Like [`check`](Self::check), and records that the handler knows of its end.
     fn check_for_handler(&self) -> Result<(), Error> {
-        self.check().inspect_err(|_| self.run().set_may_know_end(true))
+        self.check().inspect_err(|_| self.run().may_know_end.set(true))
     }
 
     /// The error says why the task should end, if it should.

@@ -79,7 +79,7 @@ impl Hooks {
                 context.workflow().effects.mark_follow_ups()
             };
             // What middleware has checked says nothing about the handler.
-            context.run().set_may_know_end(false);
+            context.run().may_know_end.set(false);
             let result = task().unwrap_or_else(|panic| Err(Error::new(ErrorKind::Panicked, panic).into()));
             let result = result.and_then(|()| Ok(context.check_finished()?));
             result.inspect_err(|_| context.workflow().effects.discard_follow_ups(kept))

@@ -48,6 +48,9 @@ impl EventCallbacks {
         queue: &CallbackQueue,
         events: Receiver<CallbackEvent>,
     ) -> Vec<EventThread> {
+        if self.error.is_some() {
+            queue.unheard.note_listener();
+        }
         let mut threads = Vec::new();
         if self.error.is_some() && (self.long_queue.is_some() || self.measured.is_some()) {
             let callbacks =
@@ -87,6 +90,7 @@ pub(crate) struct CallbackQueue {
     /// `None` once the queue is closed, which ends the callbacks' threads.
     senders: Arc<Mutex<Option<CallbackSenders>>>,
     dropped: Arc<AtomicU64>,
+    unheard: log::UnheardErrors,
     warnings: Arc<Mutex<WarningLimit<WarningKey>>>,
     /// Limits [`announce`](Self::announce), for each callback and task's name.
     announcements: Arc<Mutex<WarningLimit<AnnouncementKey>>>,
@@ -111,7 +115,16 @@ impl CallbackQueue {
         let senders = CallbackSenders { errors: sender.clone(), measurements: sender };
         let senders = Arc::new(Mutex::new(Some(senders)));
         let announcements = Arc::new(Mutex::new(WarningLimit::new(WARNING_PAUSE)));
-        (Self { senders, dropped: Arc::default(), warnings, announcements }, receiver)
+        (
+            Self {
+                senders,
+                dropped: Arc::default(),
+                unheard: log::UnheardErrors::default(),
+                warnings,
+                announcements,
+            },
+            receiver,
+        )
     }
 
     /// Sends all further measurements to a new channel.
@@ -139,6 +152,9 @@ impl CallbackQueue {
                 let warning = locked(&self.warnings).count((kind, subject.cloned()), Instant::now());
                 log::repeated!(warning, error);
             }
+        }
+        if error.kind() == ErrorKind::Permanent {
+            self.unheard.write("taskrunner::runner", &error);
         }
         self.send(CallbackEvent::Error(error));
     }

@@ -9,7 +9,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use super::progress::ProgressTracker;
-use crate::base::{BlockingCalls, CallStage, Instant, locked, millis};
+use crate::base::{BlockingCalls, CallStage, Instant, MayKnowEnd, locked, millis};
 use crate::redis::Generation;
 use crate::runner::model::{Entry, ReturnedEntry};
 use crate::runner::threads::StopSignal;
@@ -87,8 +87,7 @@ pub(crate) struct TaskRun {
     has_ended: AtomicBool,
     /// It was reported that the task runs on although it should end.
     is_reported: AtomicBool,
-    /// A check has told the handler that it should end, or it has the channel that would.
-    may_know_end: AtomicBool,
+    pub(crate) may_know_end: MayKnowEnd,
     /// It was asked to end because its entry's confirmation had run out.
     was_cut_off: AtomicBool,
 }
@@ -105,7 +104,7 @@ impl TaskRun {
             blocking_calls: OnceLock::new(),
             has_ended: AtomicBool::new(false),
             is_reported: AtomicBool::new(false),
-            may_know_end: AtomicBool::new(false),
+            may_know_end: MayKnowEnd::default(),
             was_cut_off: AtomicBool::new(false),
         }
     }
@@ -131,15 +130,6 @@ impl TaskRun {
 
     pub(crate) fn progress(&self) -> MutexGuard<'_, ProgressTracker> {
         locked(self.progress.get_or_init(Box::default))
-    }
-
-    /// Whether the handler has learned that it should end, or can learn that unnoticed.
-    pub(crate) fn may_know_end(&self) -> bool {
-        self.may_know_end.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn set_may_know_end(&self, may_know: bool) {
-        self.may_know_end.store(may_know, Ordering::Relaxed);
     }
 
     /// Whether [`FetchedEntry::is_cut_off`] has ever said so.

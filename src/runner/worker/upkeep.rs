@@ -120,7 +120,7 @@ pub(crate) fn run(
         declared: None,
     };
 
-    let mut events = instance.elector.events();
+    let mut events = instance.elector.subscribe();
     loop {
         match chores.wait(&events) {
             WakeReason::Ending => return,

@@ -133,22 +133,6 @@ fn a_heartbeat_notices_a_spawned_job_that_hangs() {
 }
 
 #[test]
-fn a_heartbeat_spares_a_spawned_job_that_is_done() {
-    side_by_side(["on_promote", "lead", "polling"], |place| {
-        for_both(&[None], |program| {
-            let program = Program { heartbeat: heartbeat::HEARTBEAT, ..program };
-            let instance = spawning(program, place, |leadership| {
-                leadership.alive();
-                Ok(())
-            });
-            let leadership = instance.promoted();
-            thread::sleep(heartbeat::HEARTBEAT + 500 * MS);
-            assert!(instance.handle.health().is_ok() && leadership.is_valid(), "{place}");
-        });
-    });
-}
-
-#[test]
 fn nothing_is_spawned_once_the_term_has_ended() {
     for_both(&[None], |program| {
         let instance = program.start();

@@ -21,3 +21,4 @@ mod stopping;
 mod succession;
 mod takeover;
 mod timeouts;
+mod unheard_errors;

@@ -426,6 +426,7 @@ impl Fleet {
         let Some(election) = self.election(address) else { return };
         let job = UserCodeState {
             alive_at: now.at,
+            idle_since: None,
             hold: election.works.then_some(hold),
             starting_until: None,
             knows_progress: false,

@@ -1,5 +1,7 @@
 //! Checks that an instance does what it is asked to: give up its term, leave the lease to others, or verify it.
 
+use std::time::Duration;
+
 use super::super::chance::Chance;
 use super::World;
 use crate::election::model::Reason;
@@ -23,6 +25,12 @@ impl<C: Chance> World<'_, C> {
             Input::RenewNow => duties.must_renew = it.proof.is_some(),
             _ => {}
         }
+    }
+
+    /// Notes the pause that an instance has announced after its jobs had returned.
+    pub(super) fn note_pause(&mut self, who: usize, pause: Duration) {
+        let it = &mut self.instances[who];
+        it.duties.paused_until = it.duties.paused_until.max(Some(it.local(self.now) + pause));
     }
 
     /// An instance that must yield to others neither sends an attempt nor begins a term.

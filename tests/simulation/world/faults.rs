@@ -59,6 +59,11 @@ impl<C: Chance> World<'_, C> {
                     self.returned(who, it.life, work.token);
                 }
             }
+            FaultKind::JobsReturn(who) => {
+                let it = &mut self.instances[who];
+                it.jobs_return_until = it.jobs_return_until.max(fault_ends);
+                self.let_job_return(who);
+            }
             FaultKind::BrokenJobs { who, hangs, is_permanent } => {
                 self.break_jobs(who, hangs, if is_permanent { Nanos::MAX } else { fault_ends });
             }

@@ -1,9 +1,10 @@
-//! Jobs that fail or hang while their process stays up.
+//! Jobs that fail, hang or return while their process stays up.
 
 use super::super::chance::Chance;
 use super::super::instance::JobCondition;
 use super::super::plan::Nanos;
 use super::World;
+use crate::election::model::Reason;
 use crate::election::rules::machine::Input;
 
 impl<C: Chance> World<'_, C> {
@@ -31,6 +32,31 @@ impl<C: Chance> World<'_, C> {
         }
     }
 
+    /// Lets the job return, if the instance's jobs do. Only a heartbeat can notice that of a spawned job.
+    pub(super) fn let_job_return(&mut self, who: usize) {
+        let it = &mut self.instances[who];
+        let (returns, at) = (self.now < it.jobs_return_until && self.now >= it.awake_at, it.local(self.now));
+        let running =
+            it.work.as_mut().filter(|work| work.condition == JobCondition::Healthy && !work.is_leaving);
+        let Some(work) = running.filter(|_| returns) else { return };
+        let token = work.token;
+        if !it.settings.ends_in_callback {
+            (it.work, it.free_at, it.jobless_term) = (None, self.now, Some(token));
+            self.tell(who, Input::WorkReturned { token });
+        } else if it.settings.timing.max_silence.is_some() {
+            work.condition = JobCondition::IdleSince(at);
+            it.jobless_term = Some(token);
+        }
+    }
+
+    /// A job that has returned has not failed.
+    pub(super) fn check_return_is_no_failure(&mut self, who: usize, token: u64, reason: Reason) {
+        let has_returned = self.instances[who].jobless_term == Some(token);
+        self.checker.holds(self.now, !has_returned || reason != Reason::Silent, || {
+            format!("instance {who} takes the return of its job for a hang")
+        });
+    }
+
     /// Lets a hung job continue. A failed one stays dead.
     pub(super) fn repair_jobs(&mut self, who: usize) {
         let it = &mut self.instances[who];
@@ -49,6 +75,9 @@ impl<C: Chance> World<'_, C> {
             let condition = it.work.map_or(JobCondition::Healthy, |work| work.condition);
             self.checker.holds(self.now, condition == JobCondition::Healthy, || {
                 format!("nobody does the job: instance {who} leads, and its job is {condition:?}")
+            });
+            self.checker.holds(self.now, it.jobless_term != it.proof.map(|proof| proof.token), || {
+                format!("nobody does the job: instance {who} leads, and its work has returned")
             });
         }
     }

@@ -95,6 +95,7 @@ impl<C: Chance> World<'_, C> {
         let machine = it.machine.as_mut()?;
         let job = UserCodeState {
             alive_at: it.work.and_then(|work| work.hung_since()).unwrap_or(moment.at),
+            idle_since: it.work.and_then(|work| work.idle_since()),
             hold,
             starting_until: it.work.and_then(|work| work.starting_until),
             knows_progress: it.checkpoint.exists(),
@@ -229,6 +230,7 @@ impl<C: Chance> World<'_, C> {
                     let it = &mut self.instances[who];
                     it.names_itself = leader.is_some_and(|leader| leader.id == it.id.as_str());
                 }
+                Effect::JobsReturned { pause, .. } => self.note_pause(who, pause),
                 Effect::Failed { .. }
                 | Effect::LeaseKept { .. }
                 | Effect::LeaseRestored
@@ -304,6 +306,7 @@ impl<C: Chance> World<'_, C> {
         let fits = !matches!(it.last_event, LastEvent::Promoted(_) | LastEvent::Stopped);
         self.checker.holds(now, fits, || format!("instance {who} is promoted after {:?}", it.last_event));
         it.last_event = LastEvent::Promoted(token);
+        it.jobless_term = None;
         it.proof = Some(Proof { token, since: now, until });
         let reader =
             Reader { token, takes_demotion: it.turns.is_multiple_of(2), awaited_until: Instant::NEVER };
@@ -314,6 +317,7 @@ impl<C: Chance> World<'_, C> {
         if begins {
             it.work = Some(Work::new(token));
             self.strike_job(who);
+            self.let_job_return(who);
             self.check_works(who);
         }
         self.check_proof(who);
@@ -363,6 +367,7 @@ impl<C: Chance> World<'_, C> {
         self.end_proof(who);
         self.register.term_changed_at = now;
         self.check_term_outlasts_outage(who, reason);
+        self.check_return_is_no_failure(who, token, reason);
         if reason == Reason::Resigned {
             self.check_resignation(who, token);
         }

@@ -26,8 +26,8 @@ const TIME_TO_WIN: Duration = Duration::from_secs(2);
 const REFUSAL_LIMIT: Duration = Duration::from_secs(60);
 
 pub(crate) struct Candidate<'a> {
-    /// The leader work sends each term here, and returns when the sender is dropped. Declared before the elector, whose
-    /// drop waits for that work.
+    /// The leader work sends each term here, and returns when the term has ended and the sender is dropped. Declared
+    /// before the elector, whose drop waits for that work.
     terms: Receiver<(Leadership, Sender<()>)>,
     elector: Arc<Elector>,
     options: &'a RunOptions,
@@ -47,9 +47,11 @@ impl<'a> Candidate<'a> {
             .grace_period(options.grace + 2 * KEEPER_ALLOWANCE)
             .lead(move |leadership| {
                 let (work, done) = bounded(0);
-                if sender.send((leadership, work)).is_ok() {
+                if sender.send((leadership.clone(), work)).is_ok() {
                     done.recv().ok();
                 }
+                // Returning earlier would step down, before the caller has said whether the term has failed.
+                leadership.wait_until_ended();
                 Ok(())
             })
             .start()?;

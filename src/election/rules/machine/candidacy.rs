@@ -7,6 +7,10 @@ use crate::base::Instant;
 
 /// The first backoff after a failed attempt. It doubles with each further failure.
 pub(super) const FIRST_BACKOFF: Duration = Duration::from_millis(50);
+/// The pause after leader work has returned, in which a standby takes over.
+const PAUSE_AFTER_RETURN: Duration = Duration::from_millis(100);
+/// Work that returns sooner than this has returned *quickly*.
+const QUICK_RETURN: Duration = Duration::from_secs(1);
 
 /// All that can keep an instance from contending. Several reasons can hold at once.
 #[derive(Debug)]
@@ -25,6 +29,8 @@ pub(super) struct Candidacy {
     failed_until: Instant,
     /// How many attempts have failed in a row. For a shard, that includes those that found the lease held.
     failed_attempts: u32,
+    /// The last pause after work that had returned.
+    return_pause: Duration,
 }
 
 impl Candidacy {
@@ -38,6 +44,7 @@ impl Candidacy {
             paused_until: now,
             failed_until: now,
             failed_attempts: 0,
+            return_pause: Duration::ZERO,
         }
     }
 
@@ -90,6 +97,15 @@ impl Candidacy {
     pub(super) fn pause_after_failure(&mut self, end: Instant) {
         self.pause_until(end);
         self.failed_until = self.paused_until;
+    }
+
+    /// Returns the pause after a term whose work has returned. Each quick return doubles it, up to `wait`. A very short
+    /// `wait` would let such work spin, so that limit is at least [`QUICK_RETURN`].
+    pub(super) fn pause_after_return(&mut self, lasted: Duration, wait: Duration) -> Duration {
+        let doubled =
+            if lasted < QUICK_RETURN { self.return_pause.saturating_mul(2) } else { Duration::ZERO };
+        self.return_pause = doubled.clamp(PAUSE_AFTER_RETURN, wait.max(QUICK_RETURN));
+        self.return_pause
     }
 
     /// Counts a failed attempt, and returns how long to wait before the next one. The wait doubles with each call, so the

@@ -17,6 +17,7 @@ use crate::redis::CallError;
 pub(super) struct Leading {
     /// The term ends at its deadline. `SharedState` has the same one, and the last word: see [`Input::RenewedTooLate`].
     pub(super) lease: OwnLease,
+    began_at: Instant,
     /// Why renewals fail. It is reported only if the term ends because of it.
     error: Option<CallError>,
     /// When the first of them was sent.
@@ -32,7 +33,8 @@ impl Leading {
         let token = lease.token;
         step.emit(Effect::Promoted { token, sent_at: lease.renewed_at, deadline: lease.deadline() });
         step.set_leader(Some(Leader::new(step.id, Some(token))));
-        Self { lease, error: None, failing_since: None, silent_at: heartbeat_deadline(step.now, step.timing) }
+        let silent_at = heartbeat_deadline(step.now, step.timing);
+        Self { lease, began_at: step.now, error: None, failing_since: None, silent_at }
     }
 
     /// When the next renewal is due, or the term's deadline or the job's heartbeat must be checked.
@@ -43,15 +45,17 @@ impl Leading {
     /// Ends the term if it was not renewed in time, or if its job has missed a heartbeat.
     pub(super) fn check_deadlines(mut self, step: &mut Step<'_>) -> Phase {
         // Each sign of life from the job moves its heartbeat deadline.
-        self.silent_at = heartbeat_deadline(step.job.alive_at, step.timing);
+        self.silent_at = heartbeat_deadline(step.job.idle_since.unwrap_or(step.job.alive_at), step.timing);
         if step.now >= self.lease.deadline() {
             // With a short ttl, the deadline comes before the call limit.
             let has_failed = self.error.is_some() && step.timing.renew_error == RenewErrorPolicy::Demote;
             self.end(if has_failed { Reason::RenewError } else { Reason::Expired }, step)
-        } else if step.now >= self.silent_at {
-            self.end(Reason::Silent, step)
-        } else {
+        } else if step.now < self.silent_at {
             Phase::Leading(self)
+        } else if step.job.idle_since.is_some() {
+            self.end_without_job(step)
+        } else {
+            self.end(Reason::Silent, step)
         }
     }
 
@@ -144,6 +148,14 @@ impl Leading {
         Phase::Releasing(self.demote(reason, pause, step))
     }
 
+    /// Steps down, because the term's jobs have returned. Nobody would do the work if it went on.
+    fn end_without_job(self, step: &mut Step<'_>) -> Phase {
+        let lasted = step.now.saturating_duration_since(self.began_at);
+        let pause = step.candidacy.pause_after_return(lasted, step.timing.wait);
+        step.emit(Effect::JobsReturned { lasted, pause });
+        Phase::Leading(self).step_down(pause, step)
+    }
+
     /// Announces the end of the term, and begins its release. `pause` is how long not to contend after a failed job.
     pub(super) fn demote(self, reason: Reason, pause: Duration, step: &mut Step<'_>) -> Releasing {
         step.emit(Effect::Demoted { token: self.lease.token, reason });
@@ -187,12 +199,13 @@ impl Leading {
 
 /// News of the job, and doubts about the lease.
 impl Leading {
-    /// Ends the term if its job has failed, and plans an early renewal if the lease is in doubt.
+    /// Ends the term if its job has failed or returned, and plans an early renewal if the lease is in doubt.
     pub(super) fn handle(mut self, input: &Input, step: &mut Step<'_>) -> Phase {
         match *input {
             Input::JobFailed { token } if token == self.lease.token => {
                 return self.end(Reason::WorkFailed, step);
             }
+            Input::WorkReturned { token } if token == self.lease.token => return self.end_without_job(step),
             // The old deadline passed before the driver could apply the renewal.
             Input::RenewedTooLate => return self.end(Reason::Expired, step),
 

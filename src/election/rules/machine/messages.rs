@@ -27,6 +27,8 @@ pub(crate) enum Input {
     RenewNow,
     /// The job of this term has failed. It may still have to clean up.
     JobFailed { token: u64 },
+    /// The leader work of this term has returned without an error, and no other job of it runs.
+    WorkReturned { token: u64 },
     /// The clean-up of the last term will never finish. The term counts as failed, however it has ended.
     CleanUpFailed,
     /// The driver has carried out [`Effect::Renewed`] too late: the deadline before it had passed.
@@ -60,6 +62,8 @@ pub(crate) enum Effect {
     LeaseKept { sent_at: Instant, deadline: Instant },
     /// The term has ended.
     Demoted { token: u64, reason: Reason },
+    /// The term is about to end, because its jobs have returned. This instance then does not contend for `pause`.
+    JobsReturned { lasted: Duration, pause: Duration },
     /// Another instance is known to hold the lease, or this one, or nobody.
     LeaderChanged(Option<Leader>),
     /// An operation failed.
@@ -100,6 +104,8 @@ pub(crate) struct Moment {
 pub(crate) struct UserCodeState {
     /// The job's last sign of life, or the present time if the job is not watched.
     pub(crate) alive_at: Instant,
+    /// The last sign of life, once the term's spawned jobs have returned. Silence since then is no hang.
+    pub(crate) idle_since: Option<Instant>,
     /// What holds the release back, if anything does.
     pub(crate) hold: Option<Hold>,
     /// Set while a service is starting. That postpones the grace period of a step-down, at most until this time.

@@ -131,6 +131,7 @@ fn step() -> impl Strategy<Value = RandomStep> {
         1 => (0..30_u64).prop_map(|highest| Input::FenceAhead { highest }),
         1 => Just(Input::NotificationsRestored),
         1 => token().prop_map(|token| Input::JobFailed { token }),
+        1 => token().prop_map(|token| Input::WorkReturned { token }),
         1 => Just(Input::RenewedTooLate),
         1 => duration().prop_map(|pause| Input::StepDown { pause }),
         1 => Just(Input::Stop),
@@ -189,7 +190,7 @@ proptest! {
     ) {
         let mut now = Moment { at: start, dice: 0.5 };
         let mut machine = Machine::new("me".into(), timing, CANDIDATE, now);
-        let mut job = UserCodeState { alive_at: start, hold: None, starting_until: None, knows_progress: false };
+        let mut job = UserCodeState { alive_at: start, idle_since: None, hold: None, starting_until: None, knows_progress: false };
         let mut leads = None;
         for step in steps {
             now = Moment {

@@ -10,8 +10,13 @@ use crate::redis::{ErrorClass, Outcome};
 
 const MS: Duration = Duration::from_millis(1);
 pub(super) const CANDIDATE: Participant = Participant::Elector { is_candidate: true, priority: 0 };
-const NO_JOB: UserCodeState =
-    UserCodeState { alive_at: Instant::NEVER, hold: None, starting_until: None, knows_progress: false };
+const NO_JOB: UserCodeState = UserCodeState {
+    alive_at: Instant::NEVER,
+    idle_since: None,
+    hold: None,
+    starting_until: None,
+    knows_progress: false,
+};
 
 /// ttl 1000, wait 1200, no jitter, safety margin 50, call limit 500, lead grace 300 ms.
 ///
@@ -172,6 +177,7 @@ fn shown(output: &Effect) -> String {
         }
         Effect::TokenFarAhead { token, by } => format!("token {token} ahead by {by:?}"),
         Effect::LeaderBelowFloor { token, floor } => format!("{token} is below {floor}"),
+        Effect::JobsReturned { pause, .. } => format!("returned, pause {pause:?}"),
         Effect::LeaseRestored => "restored".into(),
         Effect::LeaseParked { remaining, .. } => format!("parked for {remaining:?}"),
         Effect::Resubscribe => "resubscribe".into(),
@@ -273,6 +279,7 @@ mod crowd;
 mod floor;
 mod guards;
 mod outages;
+mod returned_work;
 mod running_jobs;
 mod shard;
 

@@ -5,8 +5,9 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::base::log::UnheardErrors;
 use crate::base::{caught, locked, log};
-use crate::election::model::{Error, Group, Leader};
+use crate::election::model::{Error, ErrorKind, Group, Leader};
 use crate::election::runtime::handle::ElectionHandle;
 use crate::election::runtime::warnings::{Topic, Warnings};
 
@@ -77,6 +78,7 @@ pub(crate) struct Reports {
     queue: Arc<(Mutex<PendingReports>, Condvar)>,
     has_on_error: bool,
     pub(crate) has_on_new_leader: bool,
+    pub(crate) unheard: UnheardErrors,
 }
 
 /// Held by each thread that reports. The queue closes with the last one.
@@ -110,16 +112,19 @@ impl Reports {
             queue: Arc::default(),
             has_on_error: callbacks.on_error.is_some(),
             has_on_new_leader: callbacks.on_new_leader.is_some(),
+            unheard: UnheardErrors::default(),
         };
         let open = Arc::new(CloseReports(reports.clone()));
         (reports, open)
     }
 
-    /// Queues a call of `on_error`, if there is such a callback.
+    /// Queues a call of `on_error`. Without that callback, a permanent error may have to go to standard error.
     pub(crate) fn error(&self, election: Option<Arc<ElectionHandle>>, error: Error) {
         // Reporting a panic of the error callback to itself would never end.
         if self.has_on_error && !error.is_panic_of(ON_ERROR) {
             self.push(QueuedReport::Error(election, error));
+        } else if error.kind() == ErrorKind::Permanent {
+            self.unheard.write("taskrunner::election", &error);
         }
     }
 

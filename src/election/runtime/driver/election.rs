@@ -208,6 +208,8 @@ impl Election {
         let alive_at = self.check_heartbeat(now.at);
         self.begin_grace_period_if_started();
         let was_in_use = self.machine.is_in_use();
+        let idle_since =
+            self.timing.max_silence.and_then(|_| self.shared.idle_since()).map(|at| at.min(now.at));
         let knows_progress = self.shared.knows_progress();
 
         // The machine must never release a lease that a guard relies on. So it runs under the lock that a new guard needs.
@@ -217,6 +219,7 @@ impl Election {
         let hold = self.shared.decide(|hold| {
             let job = UserCodeState {
                 alive_at,
+                idle_since,
                 hold: hold.map(refine),
                 starting_until: self.starting_until,
                 knows_progress,

@@ -219,7 +219,8 @@ fn a_store_that_panics_ends_the_elector_and_everybody_is_told() {
 fn a_store_that_hangs_delays_neither_the_demotion_nor_a_stop() {
     let store = Rigged::new();
     // With leader work a stop may take the grace period, so a stall does not fail it.
-    let elector = expiring(store.clone()).grace_period(CAP).lead(|_| Ok(())).start().expect("good options");
+    let idles = |leadership: Leadership| Ok(leadership.sleep(Duration::MAX)?);
+    let elector = expiring(store.clone()).grace_period(CAP).lead(idles).start().expect("good options");
     let leadership = elector.wait_for_leadership(CAP).expect("leads");
     store.rig(Fault::Hang);
     let demotion = elector.on_demote().recv_timeout(CAP).expect("demoted");

@@ -83,7 +83,7 @@ impl Cutoff {
         match run.timeout {
             Some(timeout) if took >= timeout => Some(Self::Timeout(timeout)),
             _ if is_interrupting => Some(Self::Stop),
-            _ if run.was_cut_off() && run.may_know_end() => Some(Self::Silence),
+            _ if run.was_cut_off() && run.may_know_end.get() => Some(Self::Silence),
             _ => None,
         }
     }

@@ -8,7 +8,10 @@ fn leader_work_waits_for_a_slow_notification_however_short_the_grace_period() {
     for_both(&[Some(false)], |program| {
         let (unblock, on_demote) = blocking();
         let (started, works) = unbounded();
-        let lead = code(move |_, leadership| drop(started.send(leadership.clone())));
+        let lead = code(move |_, leadership| {
+            started.send(leadership.clone()).ok();
+            leadership.sleep(HOUR).ok();
+        });
         let instance = Program { grace_period: MS, on_demote, lead, ..program }.start();
         works.recv_timeout(CAP).expect("the work starts").step_down();
         let next = instance.leads();
@@ -24,7 +27,10 @@ fn leader_work_begins_without_a_notification_that_hangs() {
     for_both(&[Some(false)], |program| {
         let (unblock, on_demote) = blocking();
         let (started, works) = unbounded();
-        let lead = code(move |_, leadership| drop(started.send(leadership.clone())));
+        let lead = code(move |_, leadership| {
+            started.send(leadership.clone()).ok();
+            leadership.sleep(HOUR).ok();
+        });
         let instance = Program { grace_period: MS, heartbeat: 1000 * MS, on_demote, lead, ..program }.start();
         works.recv_timeout(CAP).expect("the work starts").step_down();
         let next = instance.leads();

@@ -17,15 +17,13 @@ fn a_silent_job_loses_its_term() {
 
 #[test]
 #[ignore = "slow"]
-fn a_job_that_starts_late_and_then_sleeps_or_returns_keeps_its_term() {
-    side_by_side([HOUR, Duration::ZERO], |sleep| {
-        for_both(&[None], |program| {
-            let instance = Program { heartbeat: HEARTBEAT, ..program }.start();
-            let leadership = instance.promoted();
-            thread::sleep(HEARTBEAT);
-            leadership.spawn(move |leadership| Ok(leadership.sleep(sleep)?));
-            thread::sleep(HEARTBEAT + 200 * MS);
-            assert!(leadership.is_valid());
-        });
+fn a_job_that_starts_late_and_then_sleeps_keeps_its_term() {
+    for_both(&[None], |program| {
+        let instance = Program { heartbeat: HEARTBEAT, ..program }.start();
+        let leadership = instance.promoted();
+        thread::sleep(HEARTBEAT);
+        leadership.spawn(move |leadership| Ok(leadership.sleep(HOUR)?));
+        thread::sleep(HEARTBEAT + 200 * MS);
+        assert!(leadership.is_valid());
     });
 }

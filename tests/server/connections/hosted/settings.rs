@@ -134,7 +134,6 @@ fn a_group_name_with_stray_characters_is_reported_once_and_keeps_its_own_key() {
         for (name, shown) in [
             ("backup", None),
             ("the team's grüße 备份", None),
-            ("backup\r", Some(r#""backup\r""#)),
             ("backup ", Some(r#""backup ""#)),
             ("\u{feff}backup", Some(r#""\u{feff}backup""#)),
             ("back\u{a0}up", Some(r#""back\u{a0}up""#)),

@@ -3,7 +3,7 @@
 use std::process::{Command, Stdio};
 
 use harness::command_line::taskrunner;
-use harness::electors::{expire, key_of};
+use harness::electors::{expire, key_of, term_of};
 use harness::http::get;
 use harness::server::free_port;
 use harness::{CAP, Process, Server, eventually, run};
@@ -96,7 +96,11 @@ fn of_five_jobs_one_can_tell_which_failed_never_ran_hangs_or_changed_its_leader(
 fn groups_shows_each_kind_and_escapes_names() {
     let server = Server::start();
     let _runner = TaskRunner::builder(server.url(), "shop").start().expect("good options");
-    let _candidate = spawn(&server, "campaign --group a\n\u{1b}[2J");
+    let _candidate = spawn(&server, "campaign --group a");
+    shows(&server, "groups", &["election"]);
+    // An earlier release could store such a name.
+    let name = "a\n\u{1b}[2J";
+    server.command(&["HSET", &term_of(&key_of(name)), "name", name, "kind", "election", "token", "1"]);
     shows(&server, "groups", &["shop", "queue"]);
     shows(&server, "groups", &["a\\n", "election"]);
     assert!(!text(&server, "groups").contains('\u{1b}'));

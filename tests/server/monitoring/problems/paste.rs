@@ -259,11 +259,15 @@ fn letters_that_no_command_can_select_alone_are_only_listed() {
 #[ignore = "slow"]
 fn a_name_with_control_characters_survives_the_shell() {
     let (shop, name) = (Shop::new(), "it's\\\t\u{85}billing\r");
-    let elector = Elector::builder(shop.server.url(), name).start().expect("it starts");
+    let elector = Elector::builder(shop.server.url(), "billing").start().expect("it starts");
     leads(&elector);
     elector.stop().expect("it stops");
+    // Only an earlier release could store such a name.
+    let record = term_of(&key_of(name));
+    shop.server.command(&["RENAME", &term_of(elector.key()), &record]);
+    shop.server.command(&["HSET", &record, "name", name]);
     // Without the time of the stop, this is no handover.
-    shop.server.command(&["HDEL", &term_of(&key_of(name)), "terms"]);
+    shop.server.command(&["HDEL", &record, "terms"]);
     shop.choose_to_forget(&shop.reports("no_leader", &["forget"]));
     shop.has_no_problem();
 }

@@ -56,6 +56,7 @@ impl Election {
                     self.shared.update_status(|status| status.renewed_at = Some(sent_at));
                     self.shared.set_lease_until(Some(deadline));
                 }
+                Effect::JobsReturned { lasted, pause } => self.log_returned_jobs(lasted, pause),
                 Effect::Demoted { token, reason } => {
                     // Read first, since the demotion interrupts the call.
                     let is_in_call = self.shared.call_stage(token).is_some();
@@ -282,6 +283,21 @@ impl Election {
 
         let ended_at = self.shared.end_term();
         Demotion::new(token, reason, ended_at, deadline.unwrap_or(ended_at))
+    }
+
+    fn log_returned_jobs(&self, lasted: Duration, pause: Duration) {
+        let (cause, advice) = if self.handle.leader_work.is_users() {
+            ("the leader work has returned", "work that is due once in each term belongs in on_promote")
+        } else {
+            (
+                "the spawned jobs have returned, and nothing has called alive() since",
+                "under a heartbeat, a job must keep running",
+            )
+        };
+        let message = format!(
+            "stepping down after {lasted:.1?}, because {cause}; this instance contends again in {pause:?}; {advice}"
+        );
+        self.handle.log_counted(Topic::JobsReturned, &message);
     }
 
     /// Logs a demotion, as a warning if nobody asked for it.

@@ -26,6 +26,7 @@ impl Election {
         match command {
             Command::Stop => Some(Input::Stop),
             Command::OutageEnded => Some(Input::OutageEnded),
+            Command::WorkReturned { token } => Some(Input::WorkReturned { token }),
             Command::RenewNow => Some(Input::RenewNow),
             Command::FenceAhead { highest } => Some(Input::FenceAhead { highest }),
             Command::StepDown { pause, failure, done } => Some(self.step_down(pause, failure, done)),
