@@ -4,7 +4,7 @@
 
 use std::sync::mpsc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use taskrunner::election::{Elector, RenewErrorPolicy, WorkResult};
+use taskrunner::election::{Elector, WorkResult};
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -23,8 +23,6 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     let elector = Elector::builder(&url, "billing")
         .every(DAY, |leadership| bill(leadership.due()))
         .heartbeat(Duration::from_secs(3600))
-        .retry_backoff(|failures| Duration::from_secs(60) * failures.min(10))
-        .renew_error(RenewErrorPolicy::Retry)
         .start()?;
     signals.recv()?;
     Ok(elector.stop()?)
