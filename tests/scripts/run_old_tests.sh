@@ -54,6 +54,12 @@ leave_out() {
     fail "$exceptions skips $1, which $release does not have"
 }
 
+# Prints what decides how the release's files are edited, so that they are unpacked again if it changes.
+describe_edits() {
+    listed skip
+    declare -f unpack_release
+}
+
 # The tests keep their release's guide, for its examples and ACL lines.
 unpack_release() {
     local path
@@ -65,7 +71,7 @@ unpack_release() {
     # The harness of 0.2.0 takes the changelog's step for leader work that returns.
     sed -i 's/\.lead(|_| Ok(()))/.lead(|leadership| Ok(_ = leadership.lost().recv()))/' "$package/release/tests/harness/src/electors.rs"
     for path in $(listed skip); do leave_out "$path"; done
-    listed skip >"$package/left-out"
+    describe_edits >"$package/edits"
 }
 
 # The package is the current one with two more test programs, so cargo reuses everything that it has built.
@@ -146,7 +152,7 @@ complain() {
 }
 
 check_steps
-cmp -s <(listed skip) "$package/left-out" || unpack_release
+cmp -s <(describe_edits) "$package/edits" || unpack_release
 link_package
 REDIS_SERVER=$(tests/servers.sh)
 export REDIS_SERVER PATH=$PATH:$PWD/target/servers
