@@ -39,8 +39,9 @@ fn a_drained_elector_finishes_its_work_and_contends_again_only_when_asked() {
     let store = MemoryStore::new();
     let ((finish, finished), (begin, begun)) = (unbounded::<()>(), unbounded());
     let builder = api(&store).wait(10 * MS).lead(move |leadership| {
-        begin.send(leadership)?;
-        Ok(_ = finished.recv())
+        begin.send(leadership.clone())?;
+        finished.recv().ok();
+        Ok(leadership.sleep(CAP)?)
     });
     let one = builder.start().expect("valid options");
     let leadership = begun.recv_timeout(CAP).expect("the work begins");

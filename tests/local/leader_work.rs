@@ -8,7 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, bounded};
-use harness::electors::{MS, SAFE_TTL, demotion, follows, leads, next, side_by_side, slow, steady};
+use harness::electors::{MS, SAFE_TTL, demotion, follows, idles, leads, next, side_by_side, slow, steady};
 use harness::{CAP, eventually};
 use taskrunner::election::{
     Builder, Elector, ErrorKind, Leadership, MemoryStore, Reason, Role, WorkResult, once_per,
@@ -126,7 +126,10 @@ fn lead_work_that_outlives_its_grace_is_told_and_keeps_its_instance_from_contend
         .ttl(SAFE_TTL)
         .wait(200 * MS)
         .grace_period(50 * MS)
-        .lead(move |_| Ok(_ = released.recv()))
+        .lead(move |leadership| {
+            released.recv().ok();
+            idles(leadership)
+        })
         .start()
         .expect("good options");
     let token = leads(&elector).token();
@@ -274,7 +277,7 @@ fn leader_work_begins_when_the_callback_for_promotions_has_returned() {
         })
         .lead(move |leadership| {
             of_work.send(("work", leadership.token()))?;
-            Ok(())
+            idles(leadership)
         })
         .start()
         .expect("good options");

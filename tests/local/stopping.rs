@@ -61,8 +61,8 @@ fn stops_from_thirty_two_threads_a_hook_and_the_lead_work_all_return_and_agree()
         for round in 0..=last_round {
             // Never both, since the work begins when the callback has returned.
             let (from_hook, from_work) = (round % 3 == 1, round % 3 == 2);
-            // If the store is cut off, the lease cannot be released, and every stop reports that. The work has returned
-            // by then, so the release is tried for two call limits. A stop waits longer by the grace period, which
+            // If the store is cut off, the lease cannot be released, and every stop reports that. The work returns
+            // with its term, so the release is tried for two call limits. A stop waits longer by the grace period, which
             // covers a stall.
             let is_cut = round == last_round;
             let grace = if is_cut { 3000 * MS } else { CAP };
@@ -77,9 +77,7 @@ fn stops_from_thirty_two_threads_a_hook_and_the_lead_work_all_return_and_agree()
                 .on_promote(move |_| callback())
                 .lead(move |leadership| {
                     work();
-                    if !is_cut {
-                        leadership.lost().recv().expect_err("no message is ever sent");
-                    }
+                    leadership.lost().recv().expect_err("no message is ever sent");
                     Ok(())
                 })
                 .grace_period(grace)

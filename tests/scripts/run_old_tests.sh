@@ -186,5 +186,5 @@ complain "listed in $exceptions, but did not fail" "$(comm -13 "$results/failed"
 complain "listed in $exceptions, but failed in another way" "$(other_failures)"
 printf '\n== ran %d tests of %s, %d failed, %d expected to fail; %d tests or modules skipped, and %d changed on purpose\n' \
     "$(wc -l <"$results/run")" "$release" "$(wc -l <"$results/failed")" "$(wc -l <"$results/expected")" \
-    "$(wc -l <"$package/left-out")" "$(listed changed | wc -l)"
+    "$(wc -l < <(listed skip))" "$(listed changed | wc -l)"
 exit "$status"

@@ -44,7 +44,14 @@ fn an_instance_leads_and_is_healthy_again_after_a_fault_in_any_of_its_code() {
                 "on_demote" => {
                     Program { on_promote: once(Leadership::step_down), on_demote: once(fault), ..program }
                 }
-                _ => Program { lead: once(fault), ..program },
+                _ => {
+                    let is_first = AtomicBool::new(true);
+                    let lead = code(move |_, term| match is_first.swap(false, Ordering::Relaxed) {
+                        true => fault(term),
+                        false => heartbeat::hang(term),
+                    });
+                    Program { lead, ..program }
+                }
             }
             .start();
 

@@ -3,7 +3,7 @@
 use std::thread;
 use std::time::{Duration, SystemTime};
 
-use harness::electors::{LONG, MS, leads};
+use harness::electors::{LONG, MS, idles, leads};
 use harness::warnings::warnings;
 use harness::{CAP, Gate, in_own_process, wait_until};
 use taskrunner::election::RunOutcome::{Failed, Interrupted, Succeeded};
@@ -31,7 +31,7 @@ fn other_leader_work_is_warned_of_only_if_it_shares_its_group_with_every() {
     in_own_process(|| {
         let logged = warnings();
         let store = MemoryStore::new();
-        let _loops = [(); 2].map(|()| builder(&store).lead(succeeds).start().expect("valid options"));
+        let _loops = [(); 2].map(|()| builder(&store).lead(idles).start().expect("valid options"));
         assert_eq!(logged.with(""), [""; 0]);
         let _hourly = start(builder(&store), HOUR, succeeds);
         assert_eq!(logged.with("(other leader work and every 1h)").len(), 1);

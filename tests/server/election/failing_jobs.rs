@@ -125,7 +125,11 @@ impl Case {
         if let Handle::Shards(shards) = &broken.handle {
             shards.wait_until_ready(CAP).expect("it is ready");
         }
-        let _healthy = self.instance(&url, 4 * CAP, Arc::new(move |_| Ok(started.send("healthy")?)));
+        let healthy_job = move |leadership: &Leadership| -> WorkResult {
+            started.send("healthy")?;
+            Ok(leadership.sleep(4 * CAP)?)
+        };
+        let _healthy = self.instance(&url, 4 * CAP, Arc::new(healthy_job));
         assert_eq!(starts.recv_timeout(CAP), Ok("healthy"), "{self:?}");
 
         let (reason, kind, words, label) = match self.failure {

@@ -1,5 +1,6 @@
 //! The processes of the instances, their program, and the journal that they write. All times are Unix microseconds.
 
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 use std::{process, thread};
 
@@ -110,6 +111,9 @@ impl Instances {
     }
 }
 
+/// The token of the last term that has ended. A run that asked its `Leadership` instead would count as unfinished.
+static ENDED_TERM: AtomicU64 = AtomicU64::new(0);
+
 /// Stops gracefully when its standard input ends.
 #[test]
 #[ignore = "the test of `every` starts it"]
@@ -118,6 +122,7 @@ fn instance() {
     let write = move |event| journal.write(Line { at: now_us(), pid: process::id(), event });
     let of_job = write.clone();
     let builder = Elector::builder(&url, "report").ttl(TTL).wait(TTL).grace_period(CAP);
+    let builder = builder.on_demote(|demotion| ENDED_TERM.store(demotion.token, Ordering::Relaxed));
     let elector =
         builder.every(PERIOD, move |leadership| job(&leadership, &of_job)).start().expect("valid options");
     write(Event::Ready);
@@ -134,6 +139,6 @@ fn job(leadership: &Leadership, write: impl Fn(Event)) -> WorkResult {
     } else {
         thread::sleep(RUN);
     }
-    write(Event::Succeeded { is_leading: leadership.is_valid() });
+    write(Event::Succeeded { is_leading: ENDED_TERM.load(Ordering::Relaxed) != leadership.token() });
     Ok(())
 }

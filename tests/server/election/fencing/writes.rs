@@ -242,7 +242,8 @@ fn leader_work_on_a_cluster_writes_under_its_own_hash_tag() {
     let (sender, results) = crossbeam_channel::unbounded();
     let work = move |name: &str, term: Leadership| -> WorkResult {
         let write = |key: &str| Fence::by_lease(&term).exec(&mut connect(&url), &[key], pipe().set(key, 1));
-        Ok(sender.send((write(&format!("{{{}}}:{name}", term.hash_tag())), write("untagged")))?)
+        sender.send((write(&format!("{{{}}}:{name}", term.hash_tag())), write("untagged")))?;
+        Ok(term.sleep(LONG)?)
     };
     let shards = Shards::builder(store_at(&cluster), "feeds", ["{a}"]).ttl(LONG).lead(work.clone());
     let shards = shards.start().expect("good options");

@@ -44,13 +44,13 @@ impl PeriodicJob {
             assert!(token % 2 == 0 || !leadership.is_valid(), "the job panics on purpose");
             return Err(error);
         }
-        // A run succeeds even if its term has ended.
-        self.record_term(leadership, true).ok();
+        // This asks about the term, so the run is unfinished if that has ended.
+        self.record_term(leadership, true)?;
         recorder.add(Event::Completed { job, token, since: began });
         Ok(())
     }
 
-    /// Half of the runs stop when their term ends, and the others just finish.
+    /// Half of the runs stop when their term ends, and the others notice that only afterwards.
     fn work(&self, leadership: &Leadership) -> WorkResult {
         if self.instance.health() != Health::Working {
             while self.instance.health() == Health::Hanging {
