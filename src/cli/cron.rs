@@ -35,6 +35,7 @@ use super::output::{CliError, allow_full_log, announce, io_error, report, thread
 use super::process::{EarlyExit, Reaper, STOP_SIGNALS, Signals, flush_output};
 use crate::base::text::counted;
 use crate::base::{Instant, named_thread};
+use crate::election::model::names::refuse_controls;
 use crate::election::{Error, ErrorKind, Shards, ShardsBuilder};
 use crate::jobs::RunLog;
 use crate::jobs::crontab::edition::LoadCause;
@@ -50,6 +51,8 @@ const WILL_FAIL: u8 = 3;
 pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
     let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
     let reaper = Arc::new(reaper);
+    // `--check` never joins the group, and must refuse this too.
+    refuse_controls("group's name", options.group.as_deref().unwrap_or_default())?;
 
     match &options.group {
         Some(group) if !options.check => {

@@ -162,6 +162,7 @@ impl Leadership {
     /// [`Elector::step_down`](super::Elector::step_down). [`lease_remaining`](Self::lease_remaining) has an example.
     #[doc(alias("resign", "release"))]
     pub fn step_down(&self) {
+        self.note_own_step_down();
         // The driver releases the lease later, on its own thread. `give_up` makes the term invalid right now.
         self.shared.request_step_down(self.token);
         self.shared.give_up(self.token);

@@ -38,8 +38,9 @@ impl Builder {
     ///   whatever it returns. The next leader then repeats it, unless its period has ended. The log warns of each period that
     ///   ends without a success.
     /// - A run is told by a call such as [`Leadership::check`], [`Leadership::is_valid`] or [`Leadership::sleep`], also in a job
-    ///   that it has spawned. One that has called [`Leadership::lost`] counts as told once the term ends. If a run stops early
-    ///   because of a flag of your own, it must return an error.
+    ///   that it has spawned. An [interrupted](Leadership::interruptible) call tells it too. One that has called
+    ///   [`Leadership::lost`] counts as told once the term ends, unless it has stepped down itself.
+    /// - A run that stops early because of a flag of your own must return an error.
     /// - After an error of its own, a panic or a call of [`Leadership::fail`], another instance takes over and repeats the run.
     ///   The first retry is at once, and later ones [back off](Self::retry_backoff). Each instance tries at most once in each
     ///   [`wait`](Self::wait). The start of the error's text is stored in Redis.

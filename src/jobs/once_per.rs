@@ -12,6 +12,7 @@ use crate::election::{
 use crate::records::store::RawRecord;
 use crate::records::{RunOutcome, fields};
 use crate::redis::ErrorClass;
+use crate::redis::{CallError, ErrorCode};
 
 /// How long to wait before a call that has failed is tried again.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -34,7 +35,7 @@ const RETRY_LIMIT: Duration = Duration::from_secs(60);
 ///
 /// - [`Failed`](crate::election::ErrorKind::Failed) if the work returned an error.
 /// - [`NotLeading`](crate::election::ErrorKind::NotLeading) if this instance lost the lease during the work. Another one may do it again.
-/// - [`Permanent`](crate::election::ErrorKind::Permanent) if this instance cannot lead, as in a task runner's group.
+/// - [`Permanent`](crate::election::ErrorKind::Permanent) if the group is a task runner's, or its record is damaged.
 /// - Why the store did not answer, after a quarter of the period or a minute.
 ///
 /// # Examples
@@ -61,8 +62,12 @@ pub fn once_per(
     }
     // A single failed renewal must not make another instance repeat the work.
     let elector = Elector::builder(store.to_owned(), group).renew_error(RenewErrorPolicy::Retry).start()?;
-    // Unlike `run`, this returns an error that would keep this instance from ever leading.
-    elector.wait_for_leadership(None)?;
+    // A missing permission or another program's lock may pass, so `run` waits those out.
+    if let Err(error) = elector.wait_for_leadership(None)
+        && CallError::code_in(&error) == Some(ErrorCode::Invalid)
+    {
+        return Err(error);
+    }
     let (mut work, mut result) = (Some(work), None);
     let ended = elector.run(|leadership| {
         if let Some(work) = work.take() {

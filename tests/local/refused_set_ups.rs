@@ -4,8 +4,9 @@ use std::thread;
 use std::time::Duration;
 
 use crossbeam_channel::unbounded;
-use harness::CAP;
+use harness::command_line::taskrunner;
 use harness::electors::{idles, leads, steady};
+use harness::{CAP, run};
 use taskrunner::election::{Elector, Error, ErrorKind, MemoryStore, RedisStore, Shards, history, once_per};
 use taskrunner::runner::TaskRunner;
 
@@ -67,4 +68,16 @@ fn a_control_character_in_a_groups_name_is_refused() {
     );
 
     leads(&Elector::builder(&store, "the team's grüße 备份").start().expect("it starts"));
+}
+
+#[test]
+fn the_command_line_refuses_a_control_character_in_a_groups_name() {
+    for command in
+        [&["run", "--", "true"][..], &["campaign"], &["cron", "/dev/null"], &["cron", "--check", "/dev/null"]]
+    {
+        let options = ["--group", "backup\r", "--redis", "redis://127.0.0.1:1"];
+        let output = run(&mut taskrunner(&[&command[..1], &options, &command[1..]].concat()));
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(!output.status.success() && said.contains("has a control character"), "{command:?}: {said}");
+    }
 }

@@ -102,6 +102,17 @@ impl Leadership {
         self.shared.lock().note_caller_may_know_end();
     }
 
+    /// Notes that the caller is about to end the term. If it is a run of `every` without spawned jobs, the channel of `lost()`
+    /// has cut nothing short. Such a run would otherwise be repeated for the whole period.
+    pub(super) fn note_own_step_down(&self) {
+        let Some(scope) = self.run.as_ref().filter(|scope| locked(&scope.state).jobs == 0) else { return };
+        let state = self.shared.lock();
+        let is_runs_thread = state.run.as_ref().is_some_and(|run| run.thread == thread::current().id());
+        if is_runs_thread && !state.remaining(self.token).is_zero() {
+            scope.may_know_end.set(false);
+        }
+    }
+
     /// The error for a call that is refused because the term has ended.
     pub(super) fn not_leading(&self) -> Error {
         self.note_may_know_end();

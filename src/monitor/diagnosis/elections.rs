@@ -65,7 +65,7 @@ fn shared_with_other_kind(group: &GroupSnapshot) -> Option<Problem> {
     let refused = instance_name(group.status.refused_instance.as_ref()?);
     let (who, cause) = match group.status.kind {
         Some(GroupKind::Queue) => {
-            ("An elector or a command", "A task runner uses that name, so the other's job does not run.")
+            ("An elector or a command", "A task runner uses that name, so this one's job does not run.")
         }
         _ => (
             "A task runner",

@@ -126,7 +126,7 @@ fn unheld(group: &GroupSnapshot, found: &ShardsInspection, check: Check) -> Opti
             .error(&commonest_error(&terms.errors))
             .advice("Fix the cause. Instances pause after a shard's work has failed."),
         (None, None) => {
-            problem.advice("Start another instance that knows these shards, or raise max_per_instance.")
+            problem.advice("Start another instance that knows these shards, or raise max_per_instance. If the running ones have room, their logs say why they have given the shards up.")
         }
     })
 }

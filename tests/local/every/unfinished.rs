@@ -138,3 +138,28 @@ fn a_run_that_has_the_channel_succeeds_within_its_term() {
     let _instance = start(builder(&store), DECADE, |term| Ok(_ = term.lost().try_recv()));
     expect_history(&store, &[Succeeded]);
 }
+
+#[test]
+fn a_runs_own_step_down_cuts_only_its_other_threads_short() {
+    let cases: [(fn(Leadership), RunOutcome); 3] = [
+        (|term| term.step_down(), Succeeded),
+        (|term| thread::scope(|scope| _ = scope.spawn(|| term.step_down())), Interrupted),
+        (
+            |term| {
+                let lost = term.lost().clone();
+                term.spawn(move |_| Ok(_ = lost.recv()));
+                term.step_down();
+            },
+            Interrupted,
+        ),
+    ];
+    side_by_side(cases, |(end, outcome)| {
+        let store = MemoryStore::new();
+        let _instance = start(builder(&store), DECADE, move |term| {
+            term.lost().try_recv().ok();
+            end(term);
+            Ok(())
+        });
+        expect_history(&store, &[outcome]);
+    });
+}

@@ -194,7 +194,12 @@ fn other_kind_error(own: GroupKind) -> CallError {
         }
         _ => "a task runner uses this group name, so this instance cannot lead",
     };
-    CallError::new(Outcome::Refused, ErrorClass::Permanent, format!("{cause}; give each a group of its own"))
+    CallError::new(
+        Outcome::Refused,
+        ErrorClass::Permanent,
+        format!("{cause}; give the elector or command a group of its own"),
+    )
+    .with_code(ErrorCode::Invalid)
 }
 
 /// If the group's lease key or term key has the wrong type, says what to do.

@@ -1,5 +1,7 @@
 //! An elector and a task runner have the same group name. The later one is refused until the other has gone.
 
+use std::thread;
+
 use crossbeam_channel::unbounded;
 use harness::electors::{LONG, MS, follows, leads};
 use harness::{CAP, wait_until};
@@ -7,6 +9,7 @@ use taskrunner::election::{self, Builder, Elector, once_per};
 use taskrunner::runner::{self, TaskRunner};
 
 use super::{HOUR, Shop};
+use crate::connections::logins::set_user;
 
 fn eager(builder: Builder) -> Builder {
     builder.ttl(LONG).wait(50 * MS)
@@ -77,4 +80,18 @@ fn a_command_and_once_per_fail_in_a_runners_group_but_an_observer_follows() {
     assert_eq!(error.kind(), election::ErrorKind::Permanent);
     let (status, out, err) = shop.shell("taskrunner run --group shop -- echo ran");
     assert!(status != 0 && out.is_empty() && err.contains("a task runner uses this group name"), "{err}");
+}
+
+#[test]
+#[ignore = "slow"]
+fn once_per_waits_out_a_missing_permission() {
+    let shop = Shop::new();
+    set_user(&shop.server, "app", &["+@all", "-set", "~*", "&*"]);
+    let url = shop.server.url().replace("//", "//app:app@");
+    thread::scope(|scope| {
+        let call = scope.spawn(|| once_per(&url, "backup", HOUR, |_| Ok(())));
+        wait_until(|| !shop.server.command(&["ACL", "LOG"]).list().is_empty());
+        shop.server.command(&["ACL", "SETUSER", "app", "+set"]);
+        assert!(call.join().expect("no panic").expect("it runs").is_none());
+    });
 }

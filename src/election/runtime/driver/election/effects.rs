@@ -287,7 +287,7 @@ impl Election {
 
     fn log_returned_jobs(&self, lasted: Duration, pause: Duration) {
         let (cause, advice) = if self.handle.leader_work.is_users() {
-            ("the leader work has returned", "work that is due once in each term belongs in on_promote")
+            ("the leader work has returned", "if it is due only once in each term, move it to on_promote")
         } else {
             (
                 "the spawned jobs have returned, and nothing has called alive() since",
