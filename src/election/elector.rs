@@ -518,6 +518,12 @@ impl Elector {
         self.runtime.reports.unheard.note_listener();
     }
 
+    /// Like `wait_for_leadership(None)`, for a caller that may not pass the error on.
+    pub(crate) fn wait_until_obstacle(&self) -> Result<Leadership, Error> {
+        self.stopper.note_kept();
+        self.election.shared.wait_until_obstacle()
+    }
+
     /// Like [`events`](Self::events), for a reader of our own.
     pub(crate) fn subscribe(&self) -> Receiver<Event> {
         let (sender, receiver) = bounded(SUBSCRIPTION_CAPACITY);

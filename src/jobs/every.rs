@@ -39,8 +39,9 @@ impl Builder {
     ///   ends without a success.
     /// - A run is told by a call such as [`Leadership::check`], [`Leadership::is_valid`] or [`Leadership::sleep`], also in a job
     ///   that it has spawned. An [interrupted](Leadership::interruptible) call tells it too. One that has called
-    ///   [`Leadership::lost`] counts as told once the term ends, unless it has stepped down itself.
-    /// - A run that stops early because of a flag of your own must return an error.
+    ///   [`Leadership::lost`] counts as told once the term ends, unless its own function has called [`Leadership::step_down`]
+    ///   with no spawned job running.
+    /// - A run that steps down before it has finished, or stops early because of a flag of your own, must return an error.
     /// - After an error of its own, a panic or a call of [`Leadership::fail`], another instance takes over and repeats the run.
     ///   The first retry is at once, and later ones [back off](Self::retry_backoff). Each instance tries at most once in each
     ///   [`wait`](Self::wait). The start of the error's text is stored in Redis.

@@ -63,9 +63,10 @@ pub fn once_per(
     // A single failed renewal must not make another instance repeat the work.
     let elector = Elector::builder(store.to_owned(), group).renew_error(RenewErrorPolicy::Retry).start()?;
     // A missing permission or another program's lock may pass, so `run` waits those out.
-    if let Err(error) = elector.wait_for_leadership(None)
+    if let Err(error) = elector.wait_until_obstacle()
         && CallError::code_in(&error) == Some(ErrorCode::Invalid)
     {
+        elector.note_listener();
         return Err(error);
     }
     let (mut work, mut result) = (Some(work), None);

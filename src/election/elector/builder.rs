@@ -105,7 +105,8 @@ impl Builder {
     /// **A term lasts no longer than its leader work.** If the work returns `Ok(())`, this instance steps down, once any
     /// [spawned](Leadership::spawn) job and [guard](Leadership::hold_release) have ended too. That is no failure. A standby takes
     /// over, or else this instance leads again after a short pause, which grows while the work keeps returning quickly. Work that
-    /// is due once in each term belongs in [`on_promote`](Self::on_promote).
+    /// is due once in each term belongs in [`on_promote`](Self::on_promote). Or end it with `leadership.sleep(Duration::MAX)?`,
+    /// which keeps the term and its [`heartbeat`](Self::heartbeat).
     ///
     /// If the work returns an error or panics, that is reported, and this instance steps down and does not contend for one `wait`.
     ///

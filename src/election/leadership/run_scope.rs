@@ -102,8 +102,8 @@ impl Leadership {
         self.shared.lock().note_caller_may_know_end();
     }
 
-    /// Notes that the caller is about to end the term. If it is a run of `every` without spawned jobs, the channel of `lost()`
-    /// has cut nothing short. Such a run would otherwise be repeated for the whole period.
+    /// Notes that the caller is about to end the term. If it is a run of `every` without spawned jobs, having the channel of
+    /// `lost()` no longer counts. Such a run would otherwise be repeated for the whole period.
     pub(super) fn note_own_step_down(&self) {
         let Some(scope) = self.run.as_ref().filter(|scope| locked(&scope.state).jobs == 0) else { return };
         let state = self.shared.lock();

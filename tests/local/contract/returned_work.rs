@@ -39,7 +39,10 @@ fn the_term_lasts_until_the_last_job_of_returned_work_has_ended() {
             let lead = code(move |_, term| {
                 let read = read.clone();
                 if is_spawned {
-                    term.spawn(move |_| Ok(read()));
+                    term.spawn(move |_| {
+                        read();
+                        Ok(())
+                    });
                 } else if let Ok(guard) = term.hold_release() {
                     thread::spawn(move || (read(), guard));
                 }

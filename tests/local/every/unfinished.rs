@@ -83,7 +83,7 @@ fn a_run_that_was_told_of_the_end_of_its_term_is_repeated() {
         (NOTHING, |term, _| assert!(term.check_token(term.token() + 1).is_err())),
         (NOTHING, |term, _| assert!(term.interruptible(|| Ok::<(), ()>(()), || {}).is_err())),
         (NOTHING, |term, _| {
-            assert!(pin!(term.ended()).poll(&mut Context::from_waker(Waker::noop())).is_ready())
+            assert!(pin!(term.ended()).poll(&mut Context::from_waker(Waker::noop())).is_ready());
         }),
         (NOTHING, |_, elector| assert!(!elector.is_leader())),
         (|term, _| _ = term.lost(), NOTHING),

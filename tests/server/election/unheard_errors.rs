@@ -6,10 +6,10 @@ use std::thread;
 use harness::electors::{MS, leads, side_by_side, wait_for_errors};
 use harness::fleet::{child_arguments, child_command, this_test};
 use harness::warnings::warnings;
-use harness::{Process, Server, wait_until};
+use harness::{CAP, Process, Server, wait_until};
 use log::LevelFilter;
 use serde::{Deserialize, Serialize};
-use taskrunner::election::{Elector, Shards};
+use taskrunner::election::{Elector, Shards, once_per};
 use taskrunner::runner::TaskRunner;
 
 use crate::connections::logins::set_user;
@@ -87,6 +87,18 @@ fn a_wrong_password_that_nobody_hears_of_goes_to_standard_error_once() {
 fn a_program_that_listens_gets_nothing_on_standard_error() {
     use Program::*;
     expect_lines(&[Logger, Callback, Channel, Events, Waiter, RunnerWithCallback], 0);
+}
+
+#[test]
+fn once_per_says_why_it_waits() {
+    if let Some(url) = child_arguments::<String>() {
+        return drop(once_per(&url, "backup", CAP, |_| Ok(())));
+    }
+    let server = Server::start();
+    set_user(&server, "app", &["+@all", "-set", "~*", "&*"]);
+    let url = server.url().replace("//", "//app:app@");
+    let child = Process::capture(&mut child_command(&this_test(), url));
+    wait_until(|| child.stderr().starts_with("taskrunner: could not acquire"));
 }
 
 #[test]

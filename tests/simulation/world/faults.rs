@@ -55,7 +55,7 @@ impl<C: Chance> World<'_, C> {
             FaultKind::DoubtfulLease(who) => self.tell(who, Input::RenewNow),
             FaultKind::WorkEnds(who) => {
                 let it = &self.instances[who];
-                if let Some(work) = it.work.filter(|work| !work.is_leaving) {
+                if let Some(work) = it.work.filter(|work| !work.is_leaving && work.idle_since().is_none()) {
                     self.returned(who, it.life, work.token);
                 }
             }
