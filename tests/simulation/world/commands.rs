@@ -54,7 +54,9 @@ impl<C: Chance> World<'_, C> {
             self.checker
                 .holds(self.now, it.proof.is_none(), || format!("instance {who} leads on after giving up"));
         }
-        if has_failed && it.last_demotion.is_some_and(|demotion| demotion.reason == Reason::SteppedDown) {
+        // An idle term may have run out just before the failure.
+        let is_plain = it.last_demotion.is_some_and(|demotion| demotion.reason == Reason::SteppedDown);
+        if has_failed && is_plain && it.jobless_term.is_none() {
             self.checker.broken(self.now, format!("instance {who} hides the failure of its job"));
         }
     }
