@@ -502,7 +502,8 @@ impl Plan {
 
     /// How long after the last fault somebody must lead: ttl + wait, one call and the delays of the threads. In strict mode
     /// there is also one hold, which can follow a failed one. Otherwise a possible loss parks the lease for a ttl. An instance
-    /// whose jobs stay broken adds its heartbeat and a ttl.
+    /// whose jobs stay broken adds its heartbeat and a ttl. One whose jobs have returned adds its heartbeat, and a pause
+    /// that can be a second however short `wait` is.
     pub(super) fn patience(&self) -> Nanos {
         let longest = |of: fn(&Timing) -> Duration| self.instances.iter().map(|it| of(&it.timing)).max();
         let (ttl, wait) = (longest(|timing| timing.ttl), longest(|timing| timing.wait));
@@ -519,8 +520,15 @@ impl Plan {
             }
             _ => None,
         });
+        let idle_terms = self.faults.iter().filter_map(|fault| match fault.kind {
+            FaultKind::JobsReturn(who) => {
+                Some(self.instances[who].timing.max_silence.unwrap_or_default() + Duration::from_secs(1))
+            }
+            _ => None,
+        });
+        let without_job = failed_term.unwrap_or_default() + idle_terms.max().unwrap_or_default();
         // Clocks that are slow by a hundredth wait that much longer.
-        nanos(sum + LONGEST_RESERVATION + failed_term.unwrap_or_default()) / 100 * 101 + 50 * MS
+        nanos(sum + LONGEST_RESERVATION + without_job) / 100 * 101 + 50 * MS
     }
 }
 
