@@ -26,8 +26,8 @@ fn shards(url: &str, ttl: Duration) -> Box<dyn Fn() -> bool> {
     Box::new(move || shards.held().len() == 100)
 }
 
-/// Lets a leader live through an outage, and calls `meanwhile` ten seconds into it.
-fn during_an_outage(start: Start, meanwhile: impl FnOnce(&Proxy)) {
+/// Lets a leader live through an outage, and calls `meanwhile` ten seconds into it, with whether it leads.
+fn during_an_outage(start: Start, meanwhile: impl FnOnce(&Proxy, &dyn Fn() -> bool)) {
     let (server, mut dead) = (Server::start(), Server::start());
     dead.kill();
     let proxy = Proxy::to(&server);
@@ -39,7 +39,7 @@ fn during_an_outage(start: Start, meanwhile: impl FnOnce(&Proxy)) {
     proxy.retarget(dead.address());
     proxy.reset_all();
     thread::sleep(10 * SECOND);
-    meanwhile(&proxy);
+    meanwhile(&proxy, &leads);
 
     proxy.retarget(server.address());
     wait_until(&leads);
@@ -51,7 +51,7 @@ fn an_instance_that_still_leads_keeps_reconnecting_quickly() {
     let instances: [Start; 2] =
         [|url| elector(Elector::builder(url, "outage").ttl(HOUR)), |url| shards(url, HOUR)];
     side_by_side(instances, |start| {
-        during_an_outage(start, |proxy| {
+        during_an_outage(start, |proxy, _| {
             // With a backoff, these would take a minute, which is longer than the test waits.
             let before = proxy.traffic().connections;
             wait_until(|| proxy.traffic().connections > before + 100);
@@ -71,7 +71,9 @@ fn an_instance_whose_term_has_ended_opens_at_most_five_connections_a_second() {
         ("shards", |url| shards(url, 5 * SECOND)),
     ];
     side_by_side(instances, |(name, start)| {
-        during_an_outage(start, |proxy| {
+        during_an_outage(start, |proxy, leads| {
+            // With a ttl of 16 s, the renewal gives up only about now.
+            wait_until(|| !leads());
             let (from, before) = (Instant::now(), proxy.traffic().connections);
             thread::sleep(3 * SECOND);
             let opened = proxy.traffic().connections - before;
