@@ -55,11 +55,6 @@ pub fn idles(leadership: Leadership) -> WorkResult {
     Ok(())
 }
 
-/// Lets a plain elector that leads stand in for a task runner, which would otherwise be refused in its group.
-pub fn pose_as_runner(server: &crate::Server, leader: &Elector) {
-    server.command(&["HSET", &term_of(leader.key()), "kind", "queue"]);
-}
-
 /// An elector whose terms are so short that a stall can end one at any time, which the test must allow for.
 pub fn expiring(url: &str, group: &str, ttl: Duration) -> Builder {
     patient(builder(url, group).ttl(ttl).wait(ttl / 4))

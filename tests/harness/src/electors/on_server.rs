@@ -167,3 +167,8 @@ pub fn wait_for_renewal(admin: &mut Admin, key: &str) {
     let end_us = lease_end_us(admin, key).unwrap_or_default();
     renewed_after(admin, key, end_us);
 }
+
+/// Lets a plain elector that leads stand in for a task runner, which would otherwise be refused in its group.
+pub fn pose_as_runner(server: &crate::Server, leader: &Elector) {
+    server.command(&["HSET", &term_of(leader.key()), "kind", "queue"]);
+}
