@@ -62,7 +62,6 @@ impl Backoff {
     }
 
     /// What [`next`](Self::next) returns after this many earlier failures.
-    #[cfg(feature = "runner")]
     pub(crate) fn nth(mut self, earlier_failures: u32) -> Duration {
         for _ in 0..earlier_failures {
             if self.next() == self.longest {

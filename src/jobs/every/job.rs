@@ -5,15 +5,14 @@ use std::time::Duration;
 
 use super::period::Period;
 use super::warnings::PeriodWarnings;
+use crate::base::Backoff;
 use crate::election::store::{Backend, LeaseStore};
 use crate::election::{Error, Group, GroupAddress, MemoryStore, RedisStore, RetryBackoff};
 use crate::jobs::run_log::RunLog;
 use crate::records::RunRecord;
 
-/// The default pause after a period's second failure. It doubles with each further one.
-const FIRST_PAUSE: Duration = Duration::from_secs(5);
-/// Not even a deploy of the fix ends a pause early.
-const LONGEST_PAUSE: Duration = Duration::from_secs(3 * 60);
+/// The default pauses from a period's second failure on. They stay short, since not even a deploy of the fix ends one early.
+const DEFAULT_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(5), Duration::from_secs(3 * 60));
 
 pub(super) struct EveryJob {
     store: JobStore,
@@ -77,8 +76,7 @@ impl EveryJob {
 
 /// The first failure may be that of one machine, so another tries at once.
 fn default_pause(failures: u32) -> Duration {
-    let Some(doublings) = failures.checked_sub(2) else { return Duration::ZERO };
-    FIRST_PAUSE.saturating_mul(2_u32.saturating_pow(doublings)).min(LONGEST_PAUSE)
+    failures.checked_sub(2).map_or(Duration::ZERO, |earlier_pauses| DEFAULT_BACKOFF.nth(earlier_pauses))
 }
 
 #[cfg(test)]
