@@ -1,6 +1,7 @@
 //! A candidate that uses `Elector`. On request it is also built against an earlier commit, so it uses no other file.
 //!
 //! It logs if `RUST_LOG` is set, has a job that blocks if [`BLOCKS`] is, and uses the three channels if [`READS`] is.
+//! With [`SHARDS`], it wins that many shards instead.
 
 use std::io::Read;
 use std::net::Shutdown;
@@ -11,11 +12,12 @@ use std::{env, io, process, thread};
 use rustix::event::{PollFd, PollFlags, poll};
 use signal_hook::consts::SIGTERM;
 use taskrunner::crossbeam_channel::select;
-use taskrunner::election::{Elector, Leadership, WorkResult};
+use taskrunner::election::{Elector, Leadership, Shards, WorkResult};
 
 // The names of environment variables.
 pub(crate) const BLOCKS: &str = "CANDIDATE_BLOCKS";
 pub(crate) const READS: &str = "CANDIDATE_READS";
+pub(crate) const SHARDS: &str = "CANDIDATE_SHARDS";
 
 pub(crate) fn main() {
     let [.., port, group] = &Vec::from_iter(env::args())[..] else { panic!("expected a port and a group") };
@@ -24,7 +26,12 @@ pub(crate) fn main() {
         env_logger::init();
     }
 
-    let mut builder = Elector::builder(format!("redis://127.0.0.1:{port}"), group);
+    let url = format!("redis://127.0.0.1:{port}");
+    if let Ok(count) = env::var(SHARDS) {
+        return hold_shards(&url, group, count.parse().expect("a count"), &signal);
+    }
+
+    let mut builder = Elector::builder(url, group);
     if env::var_os(BLOCKS).is_some() {
         builder = builder.lead(block);
     }
@@ -47,6 +54,18 @@ pub(crate) fn main() {
     println!("ready {}", elector.key());
     wait_for_input(&signal, None);
     elector.stop().expect("the elector stops");
+}
+
+fn hold_shards(url: &str, group: &str, count: usize, signal: &UnixStream) {
+    let (promoted, promotions) = taskrunner::crossbeam_channel::unbounded();
+    let builder = Shards::builder(url, group, (0..count).map(|number| format!("customer-{number}")));
+    let shards = builder.on_promote(move |_, _| _ = promoted.send(())).start().expect("valid options");
+    for _ in 0..count {
+        promotions.recv_timeout(Duration::from_secs(60)).expect("every shard is acquired");
+    }
+    println!("ready");
+    wait_for_input(signal, None);
+    shards.stop().expect("a clean stop");
 }
 
 /// The Go original's example, with its reader on a thread of its own.

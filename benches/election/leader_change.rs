@@ -35,7 +35,7 @@ pub(crate) fn measure_handovers(quick: bool) {
     }
     report::header(&["handover", "followers", "p50 / p99, ms", "taskrunner's share of that"]);
     for (followers, groups, rounds) in if quick { QUICK } else { FULL } {
-        let server = Server::start();
+        let server = crate::used_server::start();
         // These handovers are so short that they would distort each other, so the groups take turns.
         let kinds = Kind::electors();
         let mut electors = Vec::from_iter(kinds.iter().map(|kind| Group::start(&server, *kind, followers)));

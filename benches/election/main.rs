@@ -18,6 +18,7 @@ mod group;
 mod is_leader;
 mod leader_change;
 mod shards;
+mod used_server;
 
 use std::process::ExitCode;
 
@@ -27,7 +28,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 type Measure = fn(quick: bool);
 
-const PARTS: [(&str, Measure); 10] = [
+const PARTS: [(&str, Measure); 11] = [
     ("is_leader", is_leader::measure),
     ("handover", leader_change::measure_handovers),
     ("programs", leader_change::measure_programs),
@@ -35,6 +36,7 @@ const PARTS: [(&str, Measure); 10] = [
     ("takeover", leader_change::measure_takeovers),
     ("at_rest", at_rest::measure),
     ("attempt", attempt::measure),
+    ("used_server", used_server::measure),
     ("checkpoint", checkpoint::measure),
     ("shards", shards::measure),
     ("failing_shards", failing_shards::measure),
