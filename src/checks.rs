@@ -10,7 +10,7 @@ use crate::election::model::{Answer, Error, Group, NO_EXPIRY_ADVICE, keys, look,
 use crate::election::store::strict::recount_advice;
 use crate::election::store::{Listener, Probe, RedisStore, Session, group_in};
 use crate::records::fields;
-use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Outcome, acl_pattern, shortened};
+use crate::redis::{CallError, Deadline, ErrorClass, ErrorCode, Info, Outcome, acl_pattern, shortened};
 
 const CHECK_LIMIT: Duration = Duration::from_secs(2);
 const PARKS_AFTER_FAILOVER: &str = "a lease that a failover loses is parked until it would have expired";
@@ -112,7 +112,7 @@ impl RedisStore {
         let deadline = Deadline::new(Instant::now() + limit, &probe.session().waker());
         let failed = |error| Error::reading("check the server of", group.name(), error);
 
-        let (refusals, info) = match probe.try_rights(&group, &deadline) {
+        let (refusals, mut info) = match probe.try_rights(&group, &deadline) {
             Ok(rights) => rights,
             Err(error) if is_refused(&error) => {
                 // The keys that it tries belong to no group. A user can have this group's keys alone.
@@ -167,13 +167,23 @@ impl RedisStore {
             let advice = "use a redis-cluster:// URL, or rediss-cluster:// for TLS";
             findings.push(Finding::problem("sharding", text, advice));
         }
-        match unsupported("info", WITHOUT_INFO, &of_info) {
+        let mut without_info = unsupported("info", WITHOUT_INFO, &of_info);
+        if without_info.is_some() {
+            info = probe.info_outside_scripts(group.lease(), &deadline).map_err(failed)?;
+        }
+        if without_info.take_if(|_| !info.is_empty()).is_some() {
+            findings.push(Finding::good(
+                "info",
+                "the server refuses INFO inside scripts, which only strict mode needs",
+            ));
+        }
+        match without_info {
             Some(finding) => findings.push(finding),
             None => findings.extend(judge_for(self, &mut probe, &group, &info, &deadline)),
         }
         if has_queues {
             judge_for_queues(&info, &mut findings);
-            let has_replicas = field(&info, "connected_slaves").is_some_and(|count| count != "0");
+            let has_replicas = Info(&info).text("connected_slaves").is_some_and(|count| count != "0");
             if has_replicas && probe.refuses_wait(&group, &deadline) {
                 let text = "the server refuses WAIT, so a failover can lose the latest tasks";
                 findings.push(Finding::problem("replicas", text, "give this user +wait"));
@@ -272,7 +282,7 @@ impl RedisStore {
     }
 
     fn knows_primary(&self) -> bool {
-        self.is_cluster() || self.endpoint().has_sentinel_majority().is_some()
+        self.is_cluster() || self.endpoint().has_sentinels()
     }
 }
 
@@ -316,12 +326,14 @@ fn lease_problem(
 
 /// What keeps an instance from proving that its server is the primary, if it uses Sentinels.
 fn proof_findings(store: &RedisStore, probe: &mut Probe, group: &Group, deadline: &Deadline) -> Vec<Finding> {
-    let Some(has_majority) = store.endpoint().has_sentinel_majority() else { return Vec::new() };
     let mut findings = Vec::new();
-    if !has_majority {
+    if !store.endpoint().has_sentinels() {
+        return findings;
+    }
+    if let Some(advice) = store.endpoint().advice_for_few_sentinels(&deadline.share(2)) {
         let text = "the URL has fewer than three Sentinels, so a partition that leaves one with an old primary can \
-            give two leaders; list each Sentinel";
-        findings.push(Finding::good("sentinels", text));
+            give two leaders";
+        findings.push(Finding::good("sentinels", &format!("{text}; {advice}")));
     }
 
     let risk = |cause| {
@@ -343,7 +355,7 @@ fn proof_findings(store: &RedisStore, probe: &mut Probe, group: &Group, deadline
 
 /// The finding if a failover would leave this primary writable. Its open connections would then never notice the failover.
 fn read_only_warning(probe: &mut Probe, group: &Group, info: &str, deadline: &Deadline) -> Option<Finding> {
-    let has_replicas = field(info, "connected_slaves").is_some_and(|count| count != "0");
+    let has_replicas = Info(info).text("connected_slaves").is_some_and(|count| count != "0");
     let text = "replica-read-only is no, so this server still accepts writes after a failover, which can give two \
         leaders and lose tasks; set it to yes on the primary and on each replica";
     (has_replicas && probe.is_writable_as_replica(group, deadline))
@@ -383,7 +395,7 @@ fn unsupported(subject: &'static str, consequence: &str, refusals: &[Refusal]) -
 /// Corrects the findings for a server that has task queues.
 fn judge_for_queues(info: &str, findings: &mut [Finding]) {
     for finding in findings {
-        if finding.subject == "persistence" && field(info, "aof_enabled") == Some("0") {
+        if finding.subject == "persistence" && Info(info).text("aof_enabled") == Some("0") {
             let text = "a restart can lose tasks: the append-only file is off";
             *finding = Finding::problem("persistence", text, PERSISTENCE_ADVICE);
         }
@@ -456,13 +468,9 @@ fn explain(error: &CallError) -> Finding {
     }
 }
 
-fn field<'a>(info: &'a str, name: &str) -> Option<&'a str> {
-    info.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'))
-}
-
 /// The conditions in INFO under which a server refuses writes.
 fn write_problems(info: &str) -> Vec<Finding> {
-    let bytes = |name| field(info, name).and_then(|value| value.parse::<u64>().ok()).unwrap_or(0);
+    let bytes = |name| Info(info).number::<u64>(name).unwrap_or(0);
     let used = bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict"));
     let mut problems = Vec::new();
     if let Some(percent @ 95..) = used.saturating_mul(100).checked_div(bytes("maxmemory")) {
@@ -474,12 +482,12 @@ fn write_problems(info: &str) -> Vec<Finding> {
     for (status, file) in
         [("aof_last_write_status", "append-only file"), ("rdb_last_bgsave_status", "snapshot")]
     {
-        if field(info, status) == Some("err") {
+        if Info(info).text(status) == Some("err") {
             let text = format!("Redis could not write its {file}, and may refuse writes until it can");
             problems.push(Finding::problem("writes", text, "check the server's disk and log"));
         }
     }
-    if field(info, "lacks_good_replicas").is_some() {
+    if Info(info).text("lacks_good_replicas").is_some() {
         let text =
             "Redis refuses writes, because it has fewer good replicas than min-replicas-to-write asks for";
         problems.push(Finding::problem(
@@ -493,7 +501,7 @@ fn write_problems(info: &str) -> Vec<Finding> {
 
 /// The finding if strict mode lets nobody lead with the replicas in INFO.
 fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u32>) -> Option<Finding> {
-    let attached: u32 = field(info, "connected_slaves")?.parse().ok()?;
+    let attached: u32 = Info(info).number("connected_slaves")?;
     let name: &str = group.name();
     let most: u32 = most_replicas(configured);
     if attached > most {
@@ -522,25 +530,31 @@ fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u3
 /// What the text of INFO means for a lease. With `knows_primary`, Sentinels or a cluster say which server is
 /// the primary.
 fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
-    let fields =
-        ["maxmemory", "maxmemory_policy", "aof_enabled", "connected_slaves"].map(|name| field(info, name));
-    let [Some(limit), Some(policy), Some(append_only), Some(replicas)] = fields else {
+    if info.is_empty() {
         let text =
             "this user cannot see eviction, persistence and replicas, nor that Redis may have lost a lease";
         return vec![Finding::problem("info", text, "give it +info")];
+    }
+    let unknown = |subject: &'static str, field: &str| {
+        Finding::good(subject, &format!("unknown, because INFO has no {field}; check it with your provider"))
     };
-    let eviction = match (limit, policy) {
-        (_, "noeviction") | ("0", _) => Finding::good("eviction", "Redis deletes no lease to free memory"),
-        _ => {
-            let text = format!("{policy} can delete the lease when memory is full");
+
+    let says_policy =
+        Info(info).text("maxmemory_policy").is_some() || Info(info).text("maxmemory") == Some("0");
+    let eviction = match Info(info).eviction_policy() {
+        Some(policy) => {
+            let text = format!("{} can delete the lease when memory is full", shortened(policy));
             Finding::problem("eviction", text, EVICTION_ADVICE)
         }
+        None if says_policy => Finding::good("eviction", "Redis deletes no lease to free memory"),
+        None => unknown("eviction", "maxmemory_policy"),
     };
-    let persistence = match append_only {
-        "1" if awaits_first_rewrite(info) => {
+    let persistence = match Info(info).text("aof_enabled") {
+        None => unknown("persistence", "aof_enabled"),
+        Some("1") if awaits_first_rewrite(info) => {
             Finding::good("persistence", "the append-only file has not been written: do not restart yet")
         }
-        "1" => Finding::good("persistence", "the append-only file keeps the lease in a restart"),
+        Some("1") => Finding::good("persistence", "the append-only file keeps the lease in a restart"),
         _ if is_strict => Finding::good(
             "persistence",
             "strict mode prevents two leaders after a restart, which can still lose a checkpoint that no running instance knows",
@@ -551,11 +565,12 @@ fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
             Finding::problem("persistence", text, PERSISTENCE_ADVICE)
         }
     };
-    let replication = match replicas {
-        "0" => Finding::good("replicas", "there are none that a failover could promote"),
+    let replication = match Info(info).text("connected_slaves") {
+        None => unknown("replicas", "connected_slaves"),
+        Some("0") => Finding::good("replicas", "there are none that a failover could promote"),
         _ if is_strict => Finding::good("replicas", "strict mode prevents two leaders after a failover"),
         _ if knows_primary => Finding::good("replicas", PARKS_AFTER_FAILOVER),
-        _ => {
+        Some(replicas) => {
             let text = "a failover can give two leaders while the old primary still accepts writes";
             let advice =
                 format!("use a Sentinel or cluster URL, or strict mode (taskrunner run --strict {replicas})");
@@ -568,10 +583,10 @@ fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
 /// Whether the append-only file may not have the server's data yet. A healthy server that began with an empty file can look
 /// the same during its first rewrite, so this does not count as a problem.
 fn awaits_first_rewrite(info: &str) -> bool {
-    let is_unfinished = field(info, "aof_rewrite_in_progress") == Some("1")
-        || field(info, "aof_rewrite_scheduled") == Some("1")
-        || field(info, "aof_last_bgrewrite_status") == Some("err");
-    is_unfinished && field(info, "aof_base_size") == Some("0")
+    let is_unfinished = Info(info).text("aof_rewrite_in_progress") == Some("1")
+        || Info(info).text("aof_rewrite_scheduled") == Some("1")
+        || Info(info).text("aof_last_bgrewrite_status") == Some("err");
+    is_unfinished && Info(info).text("aof_base_size") == Some("0")
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //!
 //! - [`endpoint`] knows the servers: URLs, a cluster's slots, and the primary that Sentinels name.
 //! - [`connect`] looks a server up, connects and logs in.
+//! - [`info`] reads what a server says about itself, and [`identity`] decides since when it has been unchanged.
 //! - [`wire`] sends and receives bytes until the deadline, and turns them into values.
 //! - [`call`] sends requests, shortens their scripts to digests, decides what is sent again, and waits for replicas.
 //!
@@ -17,6 +18,8 @@ mod deadline;
 mod endpoint;
 mod error;
 mod error_code;
+mod identity;
+mod info;
 mod server_error;
 mod subscription;
 #[cfg(test)]
@@ -33,6 +36,7 @@ pub(crate) use call::request::Request;
 #[cfg(feature = "runner")]
 pub(crate) use call::request::Wait;
 pub(crate) use call::{CallRoute, Response};
+pub(crate) use connect::identify::ServerQuestion;
 pub(crate) use connect::lookup::{Lookups, Resolver};
 pub(crate) use deadline::{Deadline, Waker};
 pub(crate) use endpoint::Endpoint;
@@ -41,6 +45,10 @@ pub(crate) use endpoint::primary::proof::SentinelProof;
 pub use endpoint::server::Credentials;
 pub(crate) use error::{CallError, ErrorClass, Outcome};
 pub(crate) use error_code::ErrorCode;
+pub(crate) use identity::{ClaimedAges, Losses, ServerChange, ServerClaim, ServerFacts, ServerId};
+#[cfg(test)]
+pub(crate) use identity::{SharedRecord, Sighting};
+pub(crate) use info::{Info, evicts_only_expiring_keys};
 pub(crate) use server_error::{Usage, acl_pattern, shortened};
 pub(crate) use subscription::{PubSubEvent, Subscription};
 #[cfg(feature = "tls")]

@@ -6,6 +6,7 @@ pub(crate) mod evaluation;
 #[cfg(feature = "runner")]
 pub(crate) mod handover;
 mod kept;
+pub(crate) mod loss;
 pub(crate) mod membership;
 mod memory;
 mod pool;

@@ -12,7 +12,7 @@ use std::{env, fs, io};
 use assemble::{Files, assemble_all, with_values};
 
 /// The folders of `src` that can have Lua files.
-const FOLDERS: [&str; 3] = ["lua", "election/store", "records/store"];
+const FOLDERS: [&str; 4] = ["lua", "redis/call", "election/store", "records/store"];
 /// The queue's scripts are most of the work, and only the feature `runner` needs them.
 const QUEUE_FOLDER: &str = "runner/store";
 

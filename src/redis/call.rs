@@ -14,6 +14,7 @@ mod progress;
 pub(super) mod request;
 pub(super) mod resend;
 mod seeds;
+mod server;
 pub(super) mod size_limit;
 #[cfg(feature = "runner")]
 mod together;
@@ -30,6 +31,7 @@ use super::deadline::Deadline;
 use super::endpoint::Topology;
 use super::endpoint::cluster::Redirect;
 use super::endpoint::server::Address;
+use super::identity::{ServerChange, ServerFacts};
 
 /// The result of a call.
 #[derive(Default)]
@@ -38,6 +40,10 @@ pub(crate) struct Response {
     pub(crate) replies: Vec<Reply>,
     /// The reply to `WAIT`, unless the server refused all commands.
     pub(crate) wait: Option<Reply>,
+    /// What has happened to the server since the request's claim. `None` unless it was asked after each command.
+    pub(crate) change: Option<ServerChange>,
+    /// What the server has last said about itself, if the request has asked that.
+    pub(crate) server: Option<ServerFacts>,
     pub(crate) route: CallRoute,
     /// Whether the guard has kept commands from being sent, because their generation has ended.
     #[cfg_attr(not(feature = "runner"), allow(dead_code, reason = "only the task queue sets the guard"))]
@@ -125,9 +131,20 @@ impl Connection {
         request: &Request,
         deadline: &Deadline,
     ) -> Option<Vec<Reply>> {
-        let response = self.complete(request, None, last.kept.take()?, None, deadline);
-        last.kept = response.route.kept;
-        Some(response.replies)
+        Some(self.call_again_and_wait(last, request, None, deadline)?.replies)
+    }
+
+    /// [`call_again`](Self::call_again) with a wait.
+    pub(crate) fn call_again_and_wait(
+        &mut self,
+        last: &mut CallRoute,
+        request: &Request,
+        wait: Option<&Cmd>,
+        deadline: &Deadline,
+    ) -> Option<Response> {
+        let mut response = self.complete(request, wait.map(Wait::from), last.kept.take()?, None, deadline);
+        last.kept = response.route.kept.take();
+        Some(response)
     }
 
     /// Sends a command that checks the last call, which was about `key`. `None` unless one connection has carried all of that

@@ -1,6 +1,7 @@
 //! From what the user named to a connection that is ready for commands.
 
 pub(super) mod handshake;
+pub(super) mod identify;
 pub(super) mod login;
 pub(super) mod lookup;
 mod polls;
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::handshake::Handshake;
+use self::identify::{LONGEST_INFO, ServerQuestion, ServerWatch};
 use self::login::LoginHandle;
 #[cfg(feature = "tls")]
 use self::lookup::Lookup;
@@ -61,6 +63,8 @@ pub(super) struct Connector {
     pub(super) usage: &'static Usage,
     /// Which node of a cluster is tried next, if any one will do.
     pub(super) next_node: usize,
+    /// Whether a new connection asks its server who it is, together with the login.
+    pub(super) identifies_servers: bool,
     pub(super) shared: Arc<Shared>,
     /// Keeps the Sentinels polled, from the first attempt to connect.
     pollers: Option<Arc<Pollers>>,
@@ -104,6 +108,7 @@ pub(super) struct Connected {
     /// Whether it was logged that new credentials could not log in.
     login_warning: log::WarningFlag,
     pub(super) scripts: SentScripts,
+    pub(super) watch: ServerWatch,
 }
 
 impl Connected {
@@ -126,7 +131,14 @@ impl Connector {
             authorities: Lookup::new(&lookups),
             lookups,
         };
-        Self { endpoint, usage, next_node: 0, shared: Arc::new(shared), pollers: None }
+        Self {
+            endpoint,
+            usage,
+            next_node: 0,
+            identifies_servers: false,
+            shared: Arc::new(shared),
+            pollers: None,
+        }
     }
 
     /// Connects to this node of a cluster; without one, to whatever server the endpoint leads to. Errors are always
@@ -296,9 +308,16 @@ impl Connector {
         deadline: &Deadline,
     ) -> Result<Connected, CallError> {
         let server = Server { address: address.clone(), credentials, ..self.endpoint.server.clone() };
-        self.open(address, server.tls, deadline, |stream, deadline| {
+        self.open(address, server.tls, deadline, |mut stream, deadline| {
             let began = Instant::now();
-            let mut stream = self.handshake(&server, stream, deadline).log_in()?;
+            let mut watch = ServerWatch::default();
+            let mut questions = Vec::new();
+            if self.identifies_servers {
+                questions = watch.commands(ServerQuestion::Identity, "");
+                stream.accept_replies_up_to(LONGEST_INFO);
+            }
+            let (mut stream, answers) = self.handshake(&server, stream, deadline).log_in(&questions)?;
+            self.take_greeting(&mut watch, &answers);
             stream.accept_replies_up_to(self.usage.longest_reply);
             let check_name_at =
                 if address.has_name() { Instant::now() + NAME_CHECK_INTERVAL } else { Instant::NEVER };
@@ -316,6 +335,7 @@ impl Connector {
                 is_user_check_unfinished: false,
                 login_warning: log::WarningFlag::default(),
                 scripts: SentScripts::new(&self.endpoint.digests),
+                watch,
             })
         })
     }

@@ -6,6 +6,7 @@ pub(super) mod primary;
 pub(super) mod replicas;
 pub(super) mod sentinel;
 pub(super) mod server;
+pub(super) mod sightings;
 pub(super) mod url;
 
 use std::io;
@@ -47,6 +48,7 @@ pub(crate) struct Endpoint {
     pub(super) role_warning: Arc<log::WarningFlag>,
     pub(super) digests: Arc<ScriptDigests>,
     pub(super) replicas: Arc<replicas::ReplicaCounts>,
+    pub(super) sightings: Arc<sightings::Sightings>,
     /// How all keys and channels begin, if the user has chosen that. Callers add it; only advice here uses it.
     key_prefix: Option<Arc<str>>,
 }
@@ -159,6 +161,7 @@ impl Endpoint {
             role_warning: Arc::default(),
             digests: Arc::default(),
             replicas: Arc::default(),
+            sightings: Arc::default(),
             key_prefix: None,
         }
     }
@@ -247,10 +250,15 @@ impl Endpoint {
         }
     }
 
-    /// Whether a majority of the Sentinels decides which server is the primary. `None` without Sentinels.
-    pub(crate) fn has_sentinel_majority(&self) -> Option<bool> {
+    pub(crate) fn has_sentinels(&self) -> bool {
+        matches!(self.topology, Topology::Sentinel(_))
+    }
+
+    /// What to do if no majority of the Sentinels decides which server is the primary. They must have been asked. Those that
+    /// the URL lacks get until the deadline to answer, so the caller must keep its connection.
+    pub(crate) fn advice_for_few_sentinels(&self, deadline: &Deadline) -> Option<&'static str> {
         let Topology::Sentinel(sentinels) = &self.topology else { return None };
-        Some(sentinels.servers.len() >= primary::proof::FEWEST_FOR_MAJORITY)
+        sentinels.missing_majority(deadline)
     }
 
     /// Whether there are Sentinels, and their ACL hides the number of replicas. They must have been asked.

@@ -40,6 +40,8 @@ pub(crate) enum ErrorCode {
     NoSuchKey,
     /// The command is beyond the server's size limits.
     TooLarge,
+    /// A script needs the ages that its [claim](super::ServerClaim) lacks.
+    Undated,
     UnknownCommand,
     /// Any other `ERR`.
     Generic,

@@ -114,7 +114,7 @@ fn class_of(code: ErrorCode) -> Option<ErrorClass> {
         Loading | Busy | TryAgain | ClusterDown | OutOfMemory | NoReplicas | Misconf | Unkillable => {
             Some(ErrorClass::Transient)
         }
-        NoGroup | BusyGroup | Unblocked | IdTooSmall => Some(ErrorClass::Transient),
+        NoGroup | BusyGroup | Unblocked | IdTooSmall | Undated => Some(ErrorClass::Transient),
         NoAuth | WrongPass | NoPermission | NoKeyPermission | WrongType | CrossSlot | NoProto | Invalid
         | TooLarge => Some(ErrorClass::Permanent),
         DeniedInScript | NoSuchKey | UnknownCommand | Generic | Other => None,

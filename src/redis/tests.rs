@@ -76,6 +76,11 @@ impl Peer {
 
     pub(crate) fn expect(&mut self, name: &str) -> Vec<String> {
         let words = self.command().unwrap_or_else(|| panic!("the client closed instead of {name}"));
+        if words[0] == "INFO" && name == "EVAL" {
+            // It hides who it is.
+            self.send(b"-NOPERM no\r\n");
+            return self.expect(name);
+        }
         assert_eq!(words[0], name);
         words
     }

@@ -26,6 +26,8 @@ fn the_kernel_does_not_deliver_the_attempt_of_a_killed_process() {
         let mut stream = stream.expect("it connects");
         Parser::new().parse_value(Uninterrupted(&stream)).ok()?;
         stream.write_all(HELLO).ok()?;
+        // The connection for attempts also asks who the server is.
+        stream.write_all(b"-NOPERM no\r\n-NOPERM no\r\n").ok()?;
         let mut start = [0; 20];
         Uninterrupted(&stream).peek(&mut start).ok()?;
         String::from_utf8_lossy(&start).contains("EVAL").then_some(stream)

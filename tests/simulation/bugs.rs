@@ -143,6 +143,10 @@ pub(super) enum Bug {
     YoungServerTrusted,
     /// So it does after a flush or an eviction.
     FlushIgnored,
+    /// A win counts although the server has changed since the claim.
+    WinNotChecked,
+    /// A record that was dated by a wrong claim keeps that date.
+    WrongDateStands,
     /// A lease counts on a server that the Sentinels no longer name.
     OldPrimaryTrusted,
     /// A deadline counts from the renewal, although the Sentinels last named its server before that.
@@ -422,7 +426,9 @@ impl Bug {
             (Self::UnknownDataSetTrusted, LeaseScript::Acquire { .. }) if call.strict.is_some() => {
                 term.get_or_insert_default().data_set = here;
             }
-            (Self::NewServerTrusted, _) => server.keys.server = Some(server.id.clone()),
+            (Self::NewServerTrusted, _) => {
+                server.keys.server = server.claim.as_ref().and_then(|it| it.id.clone())
+            }
             (Self::YoungServerTrusted, _) if server.keys.server.is_none() => {
                 server.age = ServerAge::Fixed(Duration::MAX);
             }
@@ -442,7 +448,14 @@ impl Bug {
             ) => {
                 call.progress = Progress::default();
             }
-            (Self::FlushIgnored, _) => server.has_dropped_keys = false,
+            (Self::FlushIgnored, _) => server.losses = 0,
+            (Self::WrongDateStands, _) => {
+                server.keys.created = server
+                    .keys
+                    .created
+                    .take()
+                    .map(|(at, _)| (at, server.claim.as_ref().and_then(|it| it.losses.clone())))
+            }
             (Self::EarlyLossIsAWin, LeaseScript::Acquire { .. }) if lease.is_none() => {
                 term.iter_mut().for_each(|term| term.until = None);
             }
@@ -591,6 +604,8 @@ fn every_planted_bug_about_lost_data_lets_two_lead() {
         Bug::NewServerTrusted,
         Bug::YoungServerTrusted,
         Bug::FlushIgnored,
+        Bug::WinNotChecked,
+        Bug::WrongDateStands,
         Bug::OldPrimaryTrusted,
         Bug::DeadlineIgnoresProof,
     ] {

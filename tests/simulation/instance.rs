@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::plan::{Nanos, PacketFaults, Settings};
+use super::world::SocketSighting;
 use crate::base::Instant;
 use crate::election::model::{
     Action, Group, Hold, InstanceId, KnownCheckpoint, LeaseOperation, LeaseScript, Progress, Reason,
@@ -39,6 +40,7 @@ pub(super) struct Instance {
     pub(super) concluded: Option<Evaluation>,
     /// The server that it takes for the primary.
     pub(super) view: usize,
+    pub(super) sighting: Option<SocketSighting>,
     /// The server that it has sent the last request to.
     pub(super) asks: usize,
     /// The machine's last request, and the time of the instance's clock then.
@@ -206,6 +208,7 @@ impl Instance {
             names_itself: false,
             request: None,
             concluded: None,
+            sighting: None,
             view: 0,
             asks: 0,
             asked: None,

@@ -20,7 +20,7 @@ use crate::election::store::sealed::Open;
 use crate::election::store::standbys::{StandbyEntry, slot_fields};
 use crate::election::store::strict;
 use crate::election::store::{GroupKeys, Lease, PLANTED_BUG, RedisStore, Session, StoredTerm};
-use crate::redis::{CallError, Deadline, ErrorClass};
+use crate::redis::{CallError, Deadline, ErrorClass, Losses, ServerId};
 
 /// By how much the server's clock is set back.
 const SET_BACK: Duration = Duration::from_secs(7200);
@@ -56,10 +56,10 @@ struct Pair<'a> {
     now: Nanos,
     /// What the next operation carries.
     progress: Progress,
+    calls: u64,
 }
 
-/// Makes the scripts read the time, the uptime and the number of flushes from a key, so that they are the
-/// same on both sides.
+/// Makes the scripts read the time and the claim from a key, so that they are the same on both sides.
 const TEST_CLOCK: &str = "local real = redis
     local function call(name, ...)
       if name == 'TIME' then return {0, real.call('HGET', 'clock', 'micros')} end
@@ -67,11 +67,9 @@ const TEST_CLOCK: &str = "local real = redis
     end
     local function try(name, ...)
       if name == 'TIME' then return call(name) end
-      local reply = real.pcall(name, ...)
-      if name ~= 'INFO' then return reply end
-      local uptime, flushes = unpack(real.call('HMGET', 'clock', 'uptime', 'flushes'))
-      return reply:gsub('uptime_in_seconds:%d+', 'uptime_in_seconds:' .. uptime) .. 'cmdstat_flushdb:calls=' .. flushes
+      return real.pcall(name, ...)
     end
+    if (ARGV[#ARGV] or ''):find('^%x+:%x*:%d+ ') then ARGV[#ARGV] = real.call('HGET', 'clock', 'claim') end
     local redis = {call = call, pcall = try, error_reply = real.error_reply, sha1hex = real.sha1hex}
     ";
 
@@ -83,7 +81,6 @@ impl<'a> Pair<'a> {
         let info = admin.command(&["INFO", "replication"]);
         let lineage = info.text().lines().find_map(|line| line.strip_prefix("master_replid:"));
         model.lineage = DataSetId::from(lineage.expect("the server tells it").trim());
-        model.id = model.lineage.clone();
         model.age = ServerAge::Fixed(100 * TTL);
         let mut pair = Self {
             admin,
@@ -92,6 +89,7 @@ impl<'a> Pair<'a> {
             model,
             now: 0,
             progress: Progress::default(),
+            calls: 0,
         };
         pair.advance(Duration::ZERO);
         pair
@@ -101,14 +99,8 @@ impl<'a> Pair<'a> {
     fn advance(&mut self, by: Duration) {
         self.now += nanos(by);
         self.model.expire(self.now);
-        let ServerAge::Fixed(age) = self.model.age else { unreachable!("it never restarts") };
-        let [micros, uptime, flushes] = [
-            self.model.time(self.now).as_micros(),
-            (age.as_secs() + 1).into(),
-            self.model.has_dropped_keys.into(),
-        ]
-        .map(|number| number.to_string());
-        self.admin.command(&["HSET", "clock", "micros", &micros, "uptime", &uptime, "flushes", &flushes]);
+        let micros = self.model.time(self.now).as_micros().to_string();
+        self.admin.command(&["HSET", "clock", "micros", &micros]);
         let left = self.admin.command(&["PTTL", self.group.lease()]).int();
         if left >= 0 {
             self.admin.command(&["PEXPIRE", self.group.lease(), &(left - by.as_millis() as i64).to_string()]);
@@ -134,14 +126,21 @@ impl<'a> Pair<'a> {
             progress: std::mem::take(&mut self.progress),
         };
         let budget = Deadline::new(Instant::now() + BUDGET, &self.session.waker());
+        // One claim in eight has no ages, even when the session repeats the script.
+        let mut claim = self.model.true_claim(self.now);
+        self.calls += 1;
+        claim.ages.take_if(|_| self.calls % 8 == 3);
+        self.admin.command(&["HSET", "clock", "claim", &claim.to_string()]);
         let bug = PLANTED_BUG.take();
         PLANTED_BUG.set(format!("{bug}{TEST_CLOCK}"));
         let real = self.session.execute_one(operation.clone(), &budget);
         PLANTED_BUG.set(bug);
         let now = self.now;
         let acknowledged: u32 = self.model.replicas;
-        let call =
-            |operation: &LeaseOperation| self.model.execute(now, id, ttl, &Ask::Ours(operation.clone()));
+        let call = |operation: &LeaseOperation| {
+            self.model.claim = Some(claim.clone());
+            self.model.execute(now, id, ttl, &Ask::Ours(operation.clone()))
+        };
         let model = strict::execute(&operation, acknowledged, call);
         let model = model.map(|answer| if answer == Answer::HandedOver { Answer::Released } else { answer });
         let same = match (&real, &model) {
@@ -204,7 +203,7 @@ impl<'a> Pair<'a> {
             }
             _ => None,
         };
-        const FIELDS: [&str; 21] = [
+        const FIELDS: [&str; 22] = [
             "token",
             "holder",
             "attempt",
@@ -226,6 +225,7 @@ impl<'a> Pair<'a> {
             "saved",
             "checkpoint",
             "won_on",
+            "created",
         ];
         let command = [&["HMGET", self.group.term()], &FIELDS[..]].concat();
         let fields: Vec<_> = self
@@ -258,13 +258,10 @@ impl<'a> Pair<'a> {
             counted: number(9)
                 .map(|replicas| CountedReplicas { replicas: replicas as u32, missing_since: millis(10) }),
         });
-        // The model names a server by its data set.
-        let server = |field: usize| {
-            fields[field].as_deref().map(|id| match id {
-                "elsewhere" => id.into(),
-                _ => self.model.lineage.clone(),
-            })
-        };
+        let server = |field: usize| fields[field].as_deref().map(|id| ServerId(id.into()));
+        let created = fields[21].as_deref().and_then(|text| text.split_once(' ')).map(|(at, losses)| {
+            (Duration::from_millis(at.parse().expect("a number")), Some(Losses(losses.into())))
+        });
         GroupKeys {
             checkpoint: fields[18]
                 .as_deref()
@@ -281,6 +278,7 @@ impl<'a> Pair<'a> {
             server: server(12),
             won_on: server(20),
             lost_at: millis(13),
+            created,
             ..GroupKeys::default()
         }
     }
@@ -372,8 +370,8 @@ impl<'a> Pair<'a> {
                         "won_on",
                         "elsewhere",
                     ]);
-                    self.model.keys.won_on = Some("elsewhere".into());
-                    self.model.keys.server = Some("elsewhere".into());
+                    self.model.keys.won_on = Some(ServerId("elsewhere".into()));
+                    self.model.keys.server = Some(ServerId("elsewhere".into()));
                 }
             }
             6 => {
@@ -391,10 +389,10 @@ impl<'a> Pair<'a> {
             }
             9 => {
                 // The server is old, young or flushed.
-                let (age, has_dropped_keys) = [(100 * TTL, false), (TTL / 4, false), (100 * TTL, true)]
-                    [self.now as usize / 1_000_000 % 3];
+                let (age, losses) =
+                    [(100 * TTL, 0), (TTL / 4, 0), (100 * TTL, 1)][self.now as usize / 1_000_000 % 3];
                 self.model.age = ServerAge::Fixed(age);
-                self.model.has_dropped_keys = has_dropped_keys;
+                self.model.losses = losses;
             }
             8 => {
                 self.admin.command(&["HSET", term, "runs", "1"]);

@@ -94,9 +94,9 @@ impl Servers {
     pub(super) fn renew_id(&mut self, node: usize, age: ServerAge) {
         self.renew_lineage(node);
         let server = &mut self.nodes[node].server;
-        server.id = server.lineage.clone();
+        server.id = crate::redis::ServerId(server.lineage.as_str().into());
         server.age = age;
-        server.has_dropped_keys = false;
+        server.losses = 0;
     }
 
     /// Makes a replica the primary.

@@ -4,11 +4,14 @@ use std::cell::RefCell;
 use std::time::Duration;
 
 use super::plan::{MS, Nanos};
+use crate::base::Instant;
 use crate::election::model::{
     Answer, DataSetId, InstanceId, JobScript, LeaseOperation, LeaseScript, PARKED_PREFIX, ScriptReply,
 };
 use crate::election::store::{GroupKeys, Lease, ServerState, StoredTerm};
-use crate::redis::{CallError, ErrorClass, Outcome};
+use crate::redis::{
+    CallError, ErrorClass, Losses, Outcome, ServerClaim, ServerFacts, ServerId, SharedRecord, Sighting,
+};
 
 /// The server's wall clock at the beginning of a world, some time in 2026.
 const BEGIN: Nanos = 1_790_000_000_000 * MS;
@@ -24,9 +27,14 @@ pub(super) struct Server {
     pub(super) boot: u64,
     pub(super) refuses: Option<ErrorClass>,
     wall: Nanos,
-    pub(super) id: DataSetId,
+    pub(super) id: ServerId,
     pub(super) age: ServerAge,
-    pub(super) has_dropped_keys: bool,
+    /// How often it has dropped keys since its start.
+    pub(super) losses: u64,
+    /// The sighting that all processes share.
+    shared: Option<Sighting>,
+    /// What the next request takes it for. Without a claim, that request is right.
+    pub(super) claim: Option<ServerClaim>,
     /// When a failover last replaced it as the primary.
     pub(super) replaced_at: Option<Nanos>,
     /// Which data set it has.
@@ -78,9 +86,11 @@ impl Server {
             boot: 0,
             refuses: None,
             wall: BEGIN,
-            id: DataSetId::default(),
+            id: ServerId("first".into()),
             age: ServerAge::Fixed(Duration::MAX),
-            has_dropped_keys: false,
+            losses: 0,
+            shared: None,
+            claim: None,
             replaced_at: None,
             lineage: DataSetId::default(),
             replicas: 0,
@@ -92,6 +102,42 @@ impl Server {
     /// The time by which leases expire: whole milliseconds of the wall clock.
     pub(super) fn time(&self, now: Nanos) -> Duration {
         Duration::from_millis((self.wall + now) / MS)
+    }
+
+    /// What it says about itself.
+    pub(super) fn facts(&self, now: Nanos) -> ServerFacts {
+        let age = match self.age {
+            ServerAge::Fixed(age) => age,
+            ServerAge::Since(start) => Duration::from_millis((now - start) / MS),
+        };
+        ServerFacts {
+            id: Some(self.id.clone()),
+            uptime: age.saturating_add(Duration::from_secs(1)),
+            has_first_id: !age.is_zero(),
+            losses: Some(if self.losses == 0 {
+                Losses::default()
+            } else {
+                Losses(self.losses.to_string().into())
+            }),
+            eviction_policy: None,
+        }
+    }
+
+    /// The claim of a client that sees the server now, for the first time.
+    pub(super) fn true_claim(&self, now: Nanos) -> ServerClaim {
+        let at = Instant::from_nanos(now);
+        Sighting::new(self.facts(now), None, at).claim(crate::redis::ClaimedAges::Always, at)
+    }
+
+    /// Adds a sighting of this moment to the shared record, and returns that record.
+    pub(super) fn share_sighting(&mut self, now: Nanos) -> SharedRecord {
+        let at = Instant::from_nanos(now);
+        let sighting = Sighting::new(self.facts(now), self.shared.as_ref(), at);
+        SharedRecord {
+            ages: self.shared.insert(sighting).ages_at(at),
+            created: 0,
+            exists_for: Duration::ZERO,
+        }
     }
 
     /// Sets the wall clock forward or back.
@@ -131,6 +177,7 @@ impl Server {
         ttl: Duration,
         ask: &Ask,
     ) -> Result<ScriptReply, CallError> {
+        let claim = self.claim.take().unwrap_or_else(|| self.true_claim(now));
         let class = self.refuses.or(self.is_replica.then_some(ErrorClass::WrongNode));
         if let Some(class) = class {
             return Err(CallError::new(Outcome::Refused, class, "the server refuses"));
@@ -152,12 +199,7 @@ impl Server {
                 let state = ServerState {
                     now: time,
                     time_us,
-                    id: &self.id,
-                    age: match self.age {
-                        ServerAge::Fixed(age) => age,
-                        ServerAge::Since(start) => Duration::from_millis((now - start) / MS),
-                    },
-                    has_dropped_keys: self.has_dropped_keys,
+                    claim: &claim,
                     data_set: &self.lineage,
                     replicas: self.replicas,
                     wake: Some(&wake),

@@ -128,10 +128,12 @@ pub(crate) struct ScriptReply {
     pub(crate) data_set: Option<DataSetId>,
     /// In strict mode, the replicas that the group counts, if it has recorded any.
     pub(crate) counted: Option<CountedReplicas>,
+    /// Whether a win has taken a missing record for a new group, because of the losses that its caller has claimed.
+    pub(crate) is_new_group: bool,
 }
 
 impl From<Answer> for ScriptReply {
     fn from(answer: Answer) -> Self {
-        Self { answer, data_set: None, counted: None }
+        Self { answer, data_set: None, counted: None, is_new_group: false }
     }
 }

@@ -111,6 +111,11 @@ pub(crate) fn route(prefix: Option<&str>, label: &str) -> String {
     format!("{}{STANDARD_PREFIX}{label}", prefix.unwrap_or_default())
 }
 
+/// The key of the record of since when a server has been unchanged. All groups share it.
+pub(crate) fn server_record(prefix: Option<&str>) -> String {
+    format!("{}{STANDARD_PREFIX}server", prefix.unwrap_or_default())
+}
+
 /// The pattern for `SCAN` that finds all keys that [`recognize`] knows.
 pub(crate) fn scan_pattern(prefix: Option<&str>) -> String {
     match prefix.map(escape_glob) {

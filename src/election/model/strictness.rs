@@ -11,6 +11,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::redis::Info;
+
 /// The checked settings of strict mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Strictness {
@@ -77,7 +79,7 @@ impl DataSetId {
     /// replica may have come back from another primary, where it has acknowledged another instance's lease.
     pub(crate) fn is_outdated_by(&self, stats: &str) -> bool {
         let syncs_then = self.0.split_once(':').map_or("0", |(_, syncs)| syncs);
-        let syncs_now = stats.lines().find_map(|line| line.strip_prefix("sync_full:")).unwrap_or("0");
+        let syncs_now = Info(stats).text("sync_full").unwrap_or("0");
         syncs_now != syncs_then
     }
 }

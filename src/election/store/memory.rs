@@ -25,7 +25,7 @@ use crate::base::{Instant, locked, since_epoch, unix_us};
 use crate::election::model::{
     Answer, DataSetId, Group, InstanceId, LONGEST_TOKEN, LeaseOperation, LeaseScript, ScriptReply,
 };
-use crate::redis::{CallError, Deadline, ErrorClass, Outcome, Waker};
+use crate::redis::{CallError, Deadline, ErrorClass, Outcome, ServerClaim, Waker};
 pub(crate) use keys::{GroupKeys, ServerState};
 #[cfg(test)]
 pub(crate) use keys::{Lease, StoredTerm};
@@ -333,9 +333,7 @@ impl MemoryState {
             now,
             time_us: u64::try_from(since_epoch(real_date).as_micros()).unwrap_or(LONGEST_TOKEN),
             // This store never loses a record, so a missing one is a new group.
-            id: &DataSetId::default(),
-            age: Duration::MAX,
-            has_dropped_keys: false,
+            claim: &ServerClaim::never_changed(),
             data_set: &DataSetId::default(),
             replicas: 0,
             // The balancer chooses a shard's next holder, so a shard has no successor to wake.

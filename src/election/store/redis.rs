@@ -9,6 +9,7 @@ macro_rules! script {
 
 pub(super) mod codec;
 mod eviction;
+mod forecast;
 mod listener;
 mod membership;
 mod probe;
@@ -60,8 +61,8 @@ static MEMBERSHIP_USAGE: Usage = Usage { longest_reply: 256 << 20, ..USAGE };
 /// Every builder also takes a plain [URL](Self::open). Make a store when you need more than that, such as a password that
 /// changes, your own certificates or a lease prefix.
 ///
-/// It holds no connection: each elector opens its own. Clones have the same settings, and share what they learn about a
-/// cluster.
+/// It holds no connection: each elector opens its own. Clones have the same settings, and share what they learn about the
+/// servers.
 ///
 /// # Examples
 ///
@@ -228,7 +229,7 @@ impl RedisStore {
 
     /// Leases on the primary that the Sentinels with these URLs watch under the name `primary`. It does no I/O.
     ///
-    /// The store asks all Sentinels at once before it connects. It uses the server that
+    /// The store [learns](crate::guide::failover#sentinels-that-the-url-lacks) any other Sentinels, and asks all at once before it connects. It uses the server that
     /// [ranks best](crate::guide::failover#which-server-is-used), if that server says that it is a primary.
     ///
     /// A Sentinel that hangs causes one delay. After that it is skipped for ten seconds, if more than half of all
@@ -420,6 +421,17 @@ impl RedisStore {
         if self.lease_prefix().is_some() { &CUSTOM_KEY_USAGE } else { &USAGE }
     }
 
+    fn session(&self) -> io::Result<RedisSession> {
+        Ok(RedisSession::new(self.endpoint.connection(self.usage())?, self.lease_prefix()))
+    }
+
+    fn session_with_listener(&self) -> io::Result<(RedisSession, RedisListener)> {
+        let (connection, subscription) = self.endpoint.connection_and_subscription(self.usage())?;
+        let session = RedisSession::new(connection, self.lease_prefix());
+        let listener = RedisListener::new(subscription, session.forecast.clone());
+        Ok((session, listener))
+    }
+
     /// Whether keys are spread over several servers.
     pub(crate) fn is_cluster(&self) -> bool {
         self.endpoint.is_cluster()
@@ -430,12 +442,12 @@ impl LeaseStore for RedisStore {}
 
 impl sealed::Open for RedisStore {
     fn open(&self) -> io::Result<Box<dyn Session>> {
-        Ok(Box::new(RedisSession::new(self.endpoint.connection(self.usage())?)))
+        Ok(Box::new(self.session()?))
     }
 
     fn open_with_listener(&self) -> io::Result<(Box<dyn Session>, Box<dyn Listener>)> {
-        let (connection, subscription) = self.endpoint.connection_and_subscription(self.usage())?;
-        Ok((Box::new(RedisSession::new(connection)), Box::new(RedisListener::new(subscription))))
+        let (session, listener) = self.session_with_listener()?;
+        Ok((Box::new(session), Box::new(listener)))
     }
 
     fn backend(&self) -> Backend<'_> {

@@ -97,7 +97,7 @@ pub(crate) fn evaluate(
 impl Evaluation {
     /// Evaluates an operation that enough replicas have acknowledged. Its answer stands, but may need a follow-up.
     fn with_quorum(operation: &LeaseOperation, reply: ScriptReply) -> Self {
-        let ScriptReply { answer, data_set, counted } = reply;
+        let ScriptReply { answer, data_set, counted, .. } = reply;
         let new_data_set = data_set.filter(|_| !matches!(answer, Answer::Won { .. }));
         // A reply has `missing_since` once a replica has been missing for the longest ttl, and so counts as
         // removed.
@@ -206,7 +206,7 @@ mod tests {
     /// A reply that names this data set, or none if the name is empty.
     fn reply(answer: Answer, data_set: &str) -> Result<ScriptReply, CallError> {
         let data_set = Some(data_set).filter(|name| !name.is_empty()).map(DataSetId::from);
-        Ok(ScriptReply { answer, data_set, counted: None })
+        Ok(ScriptReply { data_set, ..ScriptReply::from(answer) })
     }
 
     fn error() -> CallError {

@@ -14,7 +14,8 @@ use crate::election::model::{holder_text, keys};
 use crate::lua::lua;
 use crate::records::fields::{NAME, STOPPED};
 use crate::redis::{
-    CallError, Connection, Deadline, Endpoint, ErrorClass, ErrorCode, Outcome, Reply, Request, Usage, slot,
+    CallError, Connection, Deadline, Endpoint, ErrorClass, ErrorCode, Outcome, Reply, Request, ServerFacts,
+    ServerQuestion, Usage, slot,
 };
 
 const READ: &str = lua!("records/store/scripts/read_record.lua");
@@ -226,7 +227,11 @@ impl RecordSession for RedisRecords {
 
     #[cfg(feature = "cli")]
     fn end_parking(&mut self, lease: &str) -> Result<bool, CallError> {
-        self.call_confirmed(lease, &script(END_PARKING, lease))
+        let deadline = self.call_deadline();
+        let mut response = self.connection_mut().call_and_wait(&Request::identify(lease), None, &deadline);
+        response.replies.remove(0)?;
+        let server = response.server.and_then(|server| server.id);
+        self.call_confirmed(lease, script(END_PARKING, lease).arg(server.as_ref().map(|id| &*id.0)))
     }
 
     #[cfg(feature = "runner")]
@@ -273,8 +278,9 @@ impl RedisRecords {
             for groups in batch.chunks(GROUPS_PER_SCRIPT) {
                 request.add(&query.command(groups));
             }
-            for (groups, reply) in batch.chunks(GROUPS_PER_SCRIPT).zip(self.send(&request)) {
-                match self.parse_records(reply, groups) {
+            let (replies, server) = self.send_query(request, query);
+            for (groups, reply) in batch.chunks(GROUPS_PER_SCRIPT).zip(replies) {
+                match self.parse_records(reply, groups, &server) {
                     Ok(found) => records.extend(found.into_iter().map(unless_empty)),
                     Err(error) if error.outcome() == Outcome::Refused => {
                         records.extend(groups.iter().map(|_| None));
@@ -295,12 +301,15 @@ impl RedisRecords {
                 request.add(&query.command(group));
             }
             let began = Instant::now();
-            for (lease, mut reply) in batch.iter().zip(self.send(&request)) {
+            let (replies, server) = self.send_query(request, query);
+            for (lease, mut reply) in batch.iter().zip(replies) {
                 if let Some(fallback) = self.fallback_for(lease) {
                     reply = fallback.complete_read(query, reply, began.elapsed());
                 }
-                records
-                    .push(self.parse_records(reply, slice::from_ref(lease)).map(|mut found| found.remove(0)));
+                records.push(
+                    self.parse_records(reply, slice::from_ref(lease), &server)
+                        .map(|mut found| found.remove(0)),
+                );
             }
             // A server that does not answer would cost the time limit again for every batch.
             if let Some(Err(error)) = records.last()
@@ -312,6 +321,15 @@ impl RedisRecords {
             }
         }
         records
+    }
+
+    /// Returns the replies to a query, and for a reader what their server says about itself.
+    fn send_query(&mut self, request: Request, query: RecordQuery<'_>) -> (Vec<Reply>, ServerFacts) {
+        let question =
+            if query.for_update { ServerQuestion::Nothing } else { ServerQuestion::RecentIdentity };
+        let deadline = self.call_deadline();
+        let response = self.connection_mut().call_and_wait(&request.then_asking(question), None, &deadline);
+        (response.replies, response.server.unwrap_or_default())
     }
 
     fn fallback_for(&mut self, lease: &str) -> Option<&mut Fallback> {
@@ -409,22 +427,27 @@ impl RedisRecords {
     }
 
     /// The reply to a [`RecordQuery`] for these groups.
-    fn parse_records(&self, reply: Reply, leases: &[String]) -> Result<Vec<RawRecord>, CallError> {
-        type GroupReply = (Option<Vec<u8>>, i64, Vec<(String, Vec<u8>)>, Option<(u64, bool)>);
+    fn parse_records(
+        &self,
+        reply: Reply,
+        leases: &[String],
+        server: &ServerFacts,
+    ) -> Result<Vec<RawRecord>, CallError> {
+        type GroupReply = (Option<Vec<u8>>, i64, Vec<(String, Vec<u8>)>, Option<Vec<u8>>);
         let (time, groups): (Option<u64>, Vec<Value>) = self.parse(reply)?;
         if groups.len() != leases.len() {
             return Err(self.connection().unexpected_reply());
         }
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let parse_group = |(group, lease): (Value, &String)| {
-            let (holder, left, fields, server): GroupReply = self.parse(Ok(group))?;
+            let (holder, left, fields, recorded_on): GroupReply = self.parse(Ok(group))?;
             let remaining = u64::try_from(left).ok().map(Duration::from_millis);
             let fields = fields.into_iter().map(|(name, value)| (name, text(value))).collect();
             let holder = holder.map(|value| holder_text(lease, &value));
-            let changed_server = server.map(|(uptime, may_be_promoted)| ChangedServer {
-                uptime: Duration::from_secs(uptime),
-                may_be_promoted,
-            });
+            let has_changed =
+                recorded_on.zip(server.id.as_ref()).is_some_and(|(recorded, id)| recorded != id.0.as_bytes());
+            let changed_server = has_changed
+                .then_some(ChangedServer { uptime: server.uptime, may_be_promoted: !server.has_first_id });
             Ok(RawRecord { time, holder, remaining, changed_server, fields })
         };
         groups.into_iter().zip(leases).map(parse_group).collect()

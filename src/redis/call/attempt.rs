@@ -8,6 +8,7 @@ use crate::redis::endpoint::cluster::Redirect;
 use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, ErrorClass, Outcome};
 use crate::redis::error_code::{ErrorCode, may_follow_a_write};
+use crate::redis::identity::ServerChange;
 use crate::redis::server_error::classify;
 
 /// The reply to one command. An error reply of the server is an `Err`.
@@ -36,6 +37,8 @@ pub(super) struct Attempt {
     /// For each command its reply, or why none came.
     pub(super) results: Vec<RawReply>,
     pub(super) wait: Option<Reply>,
+    /// See [`Response::change`](super::Response::change).
+    pub(super) change: Option<ServerChange>,
     /// The route over the same connection, if that is kept.
     pub(super) kept: Option<Route>,
     /// Whether a connection of another user has replaced it.
@@ -69,6 +72,7 @@ impl Attempt {
             address: self.address.clone(),
             results: self.results.drain(..count).collect(),
             wait: None,
+            change: None,
             kept: self.kept.clone(),
             has_new_user: self.has_new_user,
             is_outdated: self.is_outdated,
@@ -83,7 +87,15 @@ impl Attempt {
             *result = new;
         }
         let wait = fewer_replicas(self.wait, in_full.wait);
-        Self { address: self.address, results: self.results, wait, is_shared: self.is_shared, ..in_full }
+        let change = self.change.zip(in_full.change).map(|(first, second)| first.max(second));
+        Self {
+            address: self.address,
+            results: self.results,
+            wait,
+            change,
+            is_shared: self.is_shared,
+            ..in_full
+        }
     }
 
     /// Where to send a command of a cluster that was not executed.

@@ -13,11 +13,12 @@ use super::changes::ChangeGuard;
 use super::request::{Pipeline, Wait};
 use super::size_limit::{self, LOWEST_LIMIT};
 use crate::base::{Instant, log};
+use crate::redis::connect::identify::ServerQuestion;
 use crate::redis::connect::lookup::Lookups;
 use crate::redis::connect::{Connected, Connector};
 use crate::redis::deadline::{Deadline, Waker};
 use crate::redis::endpoint::cluster::{ClusterMap, Redirect};
-use crate::redis::endpoint::primary::proof::SentinelProof;
+use crate::redis::endpoint::primary::proof::{SeenFollowers, SentinelProof};
 use crate::redis::endpoint::server::Address;
 use crate::redis::endpoint::{Endpoint, Topology};
 use crate::redis::error::{CallError, ErrorClass, Misconfigured, Outcome, TOO_LARGE, failed};
@@ -35,7 +36,7 @@ const MAX_SERVERS: usize = 64;
 pub(crate) struct Connection {
     pub(super) connector: Connector,
     /// By cluster node; without a cluster there is one for `None`.
-    connected: HashMap<Option<Address>, Connected>,
+    pub(super) connected: HashMap<Option<Address>, Connected>,
     /// The node of a cluster that was asked last for a slot whose node was unknown.
     any_node: Option<Address>,
     /// From when a call may ask all nodes for its slot again, after one has done so in vain.
@@ -145,8 +146,9 @@ impl Connection {
     pub(crate) fn replicas_for_proof(&self) -> Option<u32> {
         let Topology::Sentinel(sentinels) = &self.connector.endpoint.topology else { return None };
         match sentinels.proof(self.last_server.as_ref()?, Instant::NEVER) {
-            SentinelProof::Missing { replicas } if !sentinels.may_prove(Instant::from_nanos(0)) => {
-                Some(replicas)
+            SentinelProof::Missing(listed) if !sentinels.may_prove(Instant::from_nanos(0)) => {
+                // Any tool may have left since the server was last asked.
+                Some(listed.needed(self.followers().map(|seen| SeenFollowers { tools: 0, ..seen })))
             }
             _ => None,
         }
@@ -302,6 +304,12 @@ impl Connection {
             return self.check_size(Attempt::new(address, results, wait), pipeline, deadline);
         }
 
+        let was_asked = connected.watch.pending == ServerQuestion::Identity;
+        if let Err(error) = self.connector.receive_answers(&mut connected, &request.key, deadline) {
+            return Attempt::new(address, results, wait.map(|_| Err(error)));
+        }
+        let change = connected.watch.change().filter(|_| was_asked);
+
         let mut wait_reply = None;
         let mut is_reusable = wait.is_none();
         // If nothing was done, waiting for the reply to WAIT would take the time that another node needs.
@@ -324,7 +332,7 @@ impl Connection {
             let node = self.keep(route, connected);
             kept = Some(Route { node, is_asking: route.is_asking, needs_kept: true, needs_text: false });
         }
-        Attempt { kept, ..Attempt::new(address, results, wait_reply) }
+        Attempt { kept, change, ..Attempt::new(address, results, wait_reply) }
     }
 
     /// Receives the reply to WAIT, and notes if the ACL has refused it.
@@ -376,6 +384,7 @@ impl Connection {
         if deadline.remaining().is_none() {
             return Err(CallError::not_sent("there was no time left to begin").into());
         }
+        self.connector.identifies_servers |= pipeline.request.claimed_ages.is_some();
         if self.connected.len() > MAX_SERVERS {
             self.connected.clear();
         }
@@ -407,7 +416,10 @@ impl Connection {
             }
             is_replacement = true;
             let sent = match kept.scripts.is_usable(&mut kept.stream, deadline) {
-                true => write(&mut kept, route, pipeline, deadline),
+                true => {
+                    self.prepare_claim(&mut kept, pipeline, deadline)?;
+                    write(&self.connector, &mut kept, route, pipeline, deadline)
+                }
                 false => Err((0, io::ErrorKind::BrokenPipe.into())),
             };
             match sent {
@@ -428,10 +440,24 @@ impl Connection {
         if self.guard.refuses() {
             return Err(self.keep_unused(route, connected));
         }
-        match write(&mut connected, route, pipeline, deadline) {
+        self.prepare_claim(&mut connected, pipeline, deadline)?;
+        match write(&self.connector, &mut connected, route, pipeline, deadline) {
             Ok(()) => Ok(connected),
             Err((sent, error)) => Err(SendError::new(sent, error, connected.address, deadline)),
         }
+    }
+
+    /// Asks the server who it is, if the request makes a claim about it and the login has not shown that.
+    fn prepare_claim(
+        &self,
+        connected: &mut Connected,
+        Pipeline { request, .. }: Pipeline<'_>,
+        deadline: &Deadline,
+    ) -> Result<(), CallError> {
+        if request.claimed_ages.is_none() || connected.watch.sighting.is_some() {
+            return Ok(());
+        }
+        self.connector.identify(connected, &request.key, deadline)
     }
 
     /// Keeps a connection for later calls, and returns its key in `connected`.
@@ -466,14 +492,21 @@ fn no_reply(error: io::Error, address: &Address, deadline: &Deadline) -> CallErr
 
 /// Sends commands over this connection. An error comes with the number of commands that were sent, wholly or in part.
 fn write(
+    connector: &Connector,
     connected: &mut Connected,
     route: &Route,
     pipeline: Pipeline<'_>,
     deadline: &Deadline,
 ) -> Result<(), (usize, io::Error)> {
-    let packed = pipeline
-        .pack(route.is_asking, |text| if route.needs_text { None } else { connected.scripts.shorten(text) });
-    if pipeline.request.is_discarded_if_abandoned {
+    let Pipeline { request, .. } = pipeline;
+    let watch = &mut connected.watch;
+    let claim = request.claimed_ages.and_then(|ages| watch.claim(ages)).map(ToString::to_string);
+    watch.pending = connector.question(watch, request.question, claim.is_some());
+    let questions = watch.commands(watch.pending, &request.key);
+
+    let shorten = |text: &[u8]| if route.needs_text { None } else { connected.scripts.shorten(text) };
+    let packed = pipeline.pack(route.is_asking, claim.as_deref(), &questions, shorten);
+    if request.is_discarded_if_abandoned {
         // This comes first, because the process may be killed at any time.
         connected.stream.discard_on_close(true);
     }

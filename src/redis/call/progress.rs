@@ -5,12 +5,13 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::attempt::{Attempt, Reply, Route, fewer_replicas};
+use super::attempt::{Attempt, Reply, Route, fewer_replicas, is_refused};
 use super::connection::Connection;
 use super::request::{Pipeline, Request, Wait};
 use super::resend::{MAX_REDIRECTS, Next, Resends, Scope, decide};
 use super::{CallRoute, Response};
 use crate::base::Instant;
+use crate::redis::connect::identify::ServerQuestion;
 use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::Topology;
 use crate::redis::endpoint::cluster::{ClusterMap, Redirect};
@@ -42,6 +43,7 @@ pub(super) struct Call<'a> {
     searched_from: Option<usize>,
     resends: Resends,
     refusal_of_replica: Option<Attempt>,
+    has_executed: bool,
     response: Response,
 }
 
@@ -76,6 +78,7 @@ impl<'a> Call<'a> {
             resends: Resends::new(searchable.map_or(1, |map| map.node_count())),
             map,
             refusal_of_replica: None,
+            has_executed: false,
             response: Response::default(),
         }
     }
@@ -159,6 +162,9 @@ impl<'a> Call<'a> {
         self.response.is_outdated = attempt.is_outdated;
         let last_node = self.map.as_ref().and_then(|_| attempt.address.clone());
         self.response.route = CallRoute { kept: attempt.kept.take(), last_node, is_split };
+        if self.request.question != ServerQuestion::Nothing {
+            self.response.server = connection.facts(&self.response.route).cloned();
+        }
 
         // If no primary was reached, the refusal says more than the failure to connect.
         let last = self.refusal_of_replica.take().filter(|_| attempt.address.is_none()).unwrap_or(attempt);
@@ -173,6 +179,13 @@ impl<'a> Call<'a> {
     fn record(&mut self, connection: &Connection, attempt: Attempt) {
         let response = &mut self.response;
         let address = attempt.address.as_ref();
+        // An attempt without an answer counts only if it has executed something.
+        let has_executed = attempt.results.iter().any(|result| result.is_ok() && !is_refused(result));
+        if has_executed {
+            let earlier =
+                if mem::replace(&mut self.has_executed, true) { response.change } else { attempt.change };
+            response.change = earlier.zip(attempt.change).map(|(earlier, change)| earlier.max(change));
+        }
         let replies = attempt.results.into_iter().map(|result| connection.reply("it", address, result));
         if response.replies.is_empty() {
             response.replies = replies.collect();

@@ -7,11 +7,16 @@ use redis::{Arg, Cmd};
 
 use super::digests::Digest;
 use super::size_limit::LOWEST_LIMIT;
+use crate::redis::connect::identify::ServerQuestion;
 use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::cluster::slot;
+use crate::redis::identity::ClaimedAges;
 
 /// Lets a node that is receiving a slot execute the next command.
 const ASKING: &[u8] = b"*1\r\n$6\r\nASKING\r\n";
+
+/// The last argument of a command, until the claim about its server replaces it.
+const NO_CLAIM: &[u8] = b"$0\r\n\r\n";
 
 /// Commands that are sent together. In a cluster, all their keys are in one slot.
 #[derive(Clone, Debug)]
@@ -22,6 +27,9 @@ pub(crate) struct Request {
     is_ordered: bool,
     pub(in crate::redis) is_discarded_if_abandoned: bool,
     pub(in crate::redis) packed_depth: Option<usize>,
+    /// `None` unless a command has a claim.
+    pub(in crate::redis) claimed_ages: Option<ClaimedAges>,
+    pub(in crate::redis) question: ServerQuestion,
 }
 
 /// Where a command is in the bytes of its request.
@@ -29,6 +37,7 @@ pub(crate) struct Request {
 struct CommandSpan {
     whole: Range<usize>,
     script: Option<ScriptSpan>,
+    has_claim: bool,
 }
 
 /// The part of an `EVAL` that a digest replaces.
@@ -79,6 +88,8 @@ impl Request {
             is_ordered: true,
             is_discarded_if_abandoned: false,
             packed_depth: None,
+            claimed_ages: None,
+            question: ServerQuestion::Nothing,
         }
     }
 
@@ -103,11 +114,11 @@ impl Request {
             debug_assert!(request.packed_depth == first.packed_depth && !request.is_discarded_if_abandoned);
             let offset = joined.bytes.len();
             let shift = |range: &Range<usize>| range.start + offset..range.end + offset;
-            for (position, CommandSpan { whole, script }) in request.commands.iter().enumerate() {
+            for (position, CommandSpan { whole, script, .. }) in request.commands.iter().enumerate() {
                 let script = script.as_ref().filter(|_| request.script(position).is_some());
                 let script =
                     script.map(|script| ScriptSpan { name: script.name + offset, text: shift(&script.text) });
-                joined.commands.push(CommandSpan { whole: shift(whole), script });
+                joined.commands.push(CommandSpan { whole: shift(whole), script, has_claim: false });
             }
             joined.bytes.extend_from_slice(&request.bytes);
         }
@@ -151,7 +162,20 @@ impl Request {
         let whole = start..self.bytes.len();
         // For a larger command, the copy would cost more than the digest saves.
         let script = ScriptSpan::of(command, start).filter(|_| whole.len() <= LOWEST_LIMIT);
-        self.commands.push(CommandSpan { whole, script });
+        self.commands.push(CommandSpan { whole, script, has_claim: false });
+    }
+
+    /// Adds a command whose last argument is a [claim](crate::redis::ServerClaim) about the server that gets it. That is
+    /// filled in for each socket, so a reconnect or a redirect cannot send it to another server.
+    pub(crate) fn add_with_claim(&mut self, command: &mut Cmd, ages: ClaimedAges) {
+        self.add(command.arg(""));
+        self.commands.last_mut().expect("it was just added").has_claim = true;
+        self.claimed_ages = Some(ages);
+    }
+
+    /// Also asks the server this, after the commands.
+    pub(crate) fn then_asking(self, question: ServerQuestion) -> Self {
+        Self { question, ..self }
     }
 
     /// Asks for each list that is inside this many others as one string, which saves an allocation for each of its parts.
@@ -191,7 +215,7 @@ impl Request {
     }
 
     fn write_command(&self, position: usize, digest: Option<Digest>, bytes: &mut Vec<u8>) {
-        let CommandSpan { whole, script } = &self.commands[position];
+        let CommandSpan { whole, script, .. } = &self.commands[position];
         let Some((script, digest)) = script.as_ref().zip(digest) else {
             return bytes.extend_from_slice(self.command(position));
         };
@@ -216,29 +240,37 @@ impl ScriptSpan {
 
 impl<'a> Pipeline<'a> {
     /// `shorten` may return a digest for a script. With `is_asking`, `ASKING` comes before each command.
+    /// `questions` come between the commands and the wait.
     pub(in crate::redis) fn pack(
         self,
         is_asking: bool,
+        claim: Option<&str>,
+        questions: &[Cmd],
         mut shorten: impl FnMut(&[u8]) -> Option<Digest>,
     ) -> PackedPipeline<'a> {
         let Self { request, pending, wait } = self;
         let digests = Vec::from_iter(pending.iter().map(|position| shorten(request.script(*position)?)));
-        let has_additions = is_asking || wait.is_some();
+        let has_additions = is_asking || wait.is_some() || claim.is_some() || !questions.is_empty();
         if pending.len() == request.len() && !has_additions && digests.iter().all(Option::is_none) {
             let starts = request.commands.iter().map(|command| command.whole.start).collect();
             return PackedPipeline { bytes: Cow::Borrowed(&request.bytes), starts };
         }
         let mut bytes = Vec::new();
         let mut starts = Vec::new();
+        let claim = claim.map(|text| format!("${}\r\n{text}\r\n", text.len()));
         for (position, digest) in pending.iter().zip(digests) {
             starts.push(bytes.len());
             if is_asking {
                 bytes.extend_from_slice(ASKING);
             }
             request.write_command(*position, digest, &mut bytes);
+            if let Some(claim) = claim.as_ref().filter(|_| request.commands[*position].has_claim) {
+                bytes.truncate(bytes.len() - NO_CLAIM.len());
+                bytes.extend_from_slice(claim.as_bytes());
+            }
         }
-        if let Some(wait) = wait {
-            wait.command.write_packed_command(&mut bytes);
+        for command in questions.iter().chain(wait.map(|wait| wait.command)) {
+            command.write_packed_command(&mut bytes);
         }
         PackedPipeline { bytes: bytes.into(), starts }
     }

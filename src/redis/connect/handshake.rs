@@ -9,6 +9,7 @@ use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::server::{Address, Credentials, Server};
 use crate::redis::error::{CallError, ErrorClass, Outcome, failed, is_closed_by_peer};
 use crate::redis::error_code::ErrorCode;
+use crate::redis::info::Info;
 use crate::redis::server_error::{
     Rights, classify, is_hello_unsupported, is_login_refused, is_unknown_command, shortened,
 };
@@ -35,15 +36,18 @@ pub(in crate::redis) struct Handshake<'a> {
 }
 
 impl Handshake<'_> {
-    /// Makes the connection ready for commands, in one round trip if the server knows HELLO.
-    pub(in crate::redis) fn log_in(mut self) -> Result<Stream, CallError> {
+    /// Makes the connection ready for commands, in one round trip if the server knows HELLO. Only then does it also
+    /// return the replies to the `questions`.
+    pub(in crate::redis) fn log_in(mut self, questions: &[Cmd]) -> Result<(Stream, Vec<Value>), CallError> {
         let database = self.server.database;
         let select = (database != 0).then(|| cmd("SELECT").arg(database).take());
-        let commands: Vec<_> = [Some(self.hello())].into_iter().chain([select.clone()]).flatten().collect();
-        let mut replies = self.exchange(&commands)?.into_iter();
+        let commands = [&[self.hello()], select.as_slice(), questions].concat();
+        let mut replies = self.exchange(&commands)?;
+        let answers = replies.split_off(replies.len() - questions.len());
+        let mut replies = replies.into_iter();
         let role = match replies.next().unwrap_or_default() {
             Value::ServerError(error) if self.may_work_without_hello(&error) => {
-                return self.log_in_without_hello(select);
+                return Ok((self.log_in_without_hello(select)?, Vec::new()));
             }
             Value::ServerError(error) => return Err(self.refused("HELLO", &error)),
             reply => {
@@ -61,7 +65,7 @@ impl Handshake<'_> {
                 self.check_role(role.into_iter().next())?;
             }
         }
-        Ok(self.stream)
+        Ok((self.stream, answers))
     }
 
     /// Makes sure that this is the process that the Sentinels mean. A server that does not tell its id is used all the same.
@@ -70,7 +74,7 @@ impl Handshake<'_> {
             Value::ServerError(error) if !is_unavailable(&error) => return Err(self.refused("INFO", &error)),
             reply => redis::from_redis_value::<String>(reply).unwrap_or_default(),
         };
-        if info.lines().filter_map(|line| line.strip_prefix("run_id:")).any(|id| id != expected) {
+        if Info(&info).text("run_id").is_some_and(|id| id != expected) {
             let what = "has just restarted, or is not the server that the Sentinels see at this address";
             return Err(self.error(ErrorClass::Transient, what));
         }
@@ -152,7 +156,7 @@ impl Handshake<'_> {
 
     /// Takes the reply to ROLE. If the user may not ask for it, the server is used all the same.
     fn check_role(&self, reply: Option<Value>) -> Result<(), CallError> {
-        let role = match reply {
+        let reply = match reply {
             Some(Value::ServerError(error)) => {
                 let refused = self.refused("ROLE", &error);
                 if !is_unavailable(&error) {
@@ -163,13 +167,16 @@ impl Handshake<'_> {
                 }
                 return Ok(());
             }
-            Some(Value::Array(items)) => items.into_iter().next(),
-            _ => None,
+            Some(Value::Array(items)) => items,
+            _ => Vec::new(),
         };
-        match role {
-            Some(Value::BulkString(role)) => self.expect_primary(&String::from_utf8_lossy(&role)),
-            _ => Err(self.error(ErrorClass::Transient, "gave an unexpected reply to ROLE")),
-        }
+        // Envoy lists the reply of each server behind it, and sends writes to the primaries.
+        let roles = match &reply[..] {
+            [role @ Value::BulkString(_), ..] => Vec::from_iter(text(role)),
+            replies => replies.iter().filter_map(|reply| text(reply.as_sequence()?.first()?)).collect(),
+        };
+        let verdict = roles.into_iter().map(|role| self.expect_primary(role)).reduce(Result::or);
+        verdict.unwrap_or_else(|| Err(self.error(ErrorClass::Transient, "gave an unexpected reply to ROLE")))
     }
 
     /// Makes sure that the server is what the user's settings say, if it tells its mode.

@@ -1,20 +1,24 @@
 //! Polls the Sentinels. No other code talks to them.
 
+mod survey;
+
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, bounded};
 use redis::{Cmd, Value, cmd};
 
+use self::survey::{Scout, Survey};
 use super::Connector;
 use super::handshake::{Handshake, field, text};
 use crate::base::{Instant, log};
 use crate::redis::deadline::Deadline;
-use crate::redis::endpoint::poller::{Poller, Pollers, SentinelPoller};
-use crate::redis::endpoint::primary::votes::{PollResult, Vote};
-use crate::redis::endpoint::sentinel::Sentinels;
-use crate::redis::endpoint::server::Address;
+use crate::redis::endpoint::poller::{PeerPollers, Poller, Pollers, SentinelPoller};
+use crate::redis::endpoint::primary::votes::{PeerCount, PollResult, Vote};
+use crate::redis::endpoint::sentinel::{PollTarget, Sentinels};
+use crate::redis::endpoint::server::{Address, Server};
 use crate::redis::error::{CallError, ErrorClass, Outcome};
 use crate::redis::server_error::{is_unknown_command, shortened};
 use crate::redis::wire::stream::Stream;
@@ -37,7 +41,17 @@ struct PolledSentinel {
     /// For probes. It has the servers' login.
     server_connector: Connector,
     sentinels: Arc<Sentinels>,
-    number: usize,
+    target: PollTarget,
+    /// Its address and login.
+    server: Server,
+}
+
+/// What a thread keeps from one poll to the next.
+#[derive(Default)]
+struct KeptConnection {
+    /// Only a poll that succeeds keeps its connection.
+    stream: Option<Stream>,
+    survey: Survey,
 }
 
 /// An answer, and the connection over which it came.
@@ -55,8 +69,14 @@ struct SecondOpinions {
 
 impl Connector {
     pub(super) fn start_pollers(&self, sentinels: &Arc<Sentinels>, call: &Deadline) -> io::Result<Pollers> {
-        let pollers = (0..sentinels.servers.len()).map(|number| self.start_poller(sentinels, number, call));
-        Ok(Pollers::new(pollers.collect::<io::Result<_>>()?))
+        let peers = Arc::<PeerPollers>::default();
+        let start = |number| self.start_poller(sentinels, number, &peers, call);
+        let pollers = (0..sentinels.servers.len()).map(start).collect::<io::Result<_>>()?;
+        // They may be known from earlier connections.
+        if !sentinels.members().is_empty() {
+            Scout::wake(self, sentinels, &peers);
+        }
+        Ok(Pollers::new(pollers, peers))
     }
 
     /// Starts polling the Sentinel with this number.
@@ -66,64 +86,95 @@ impl Connector {
         &self,
         sentinels: &Arc<Sentinels>,
         number: usize,
+        peers: &Arc<PeerPollers>,
         call: &Deadline,
     ) -> io::Result<SentinelPoller> {
-        let mut endpoint = self.endpoint.clone();
-        // That login is for the servers only.
-        endpoint.login = None;
-        let interval = endpoint.poll_interval;
-        let connector = Self::new(endpoint, self.usage);
-        let lookups = connector.shared.lookups.clone();
-        let server_connector = Self::new(self.endpoint.clone(), self.usage);
-        let sentinel = Arc::new(PolledSentinel {
-            connector,
-            server_connector,
-            sentinels: Arc::clone(sentinels),
-            number,
-        });
+        let sentinel = Arc::new(PolledSentinel::new(self, sentinels, PollTarget::InUrl(number)));
+        let lookups = sentinel.connector.shared.lookups.clone();
         let extra_poll = Arc::new({
             let sentinel = Arc::clone(&sentinel);
             move |end: &Deadline| sentinel.extra_poll(end)
         });
 
         let mut first_limit = call.remaining().map(|left| left / 10 * 9);
-        let mut kept = None;
+        let mut state = KeptConnection::default();
         let mut second_opinions: Option<SecondOpinions> = None;
-        let thread = Poller::start(interval, move |end| {
-            let limit = sentinel.sentinels.requested_poll_limit().clamp(POLL_LIMIT, LONGEST_POLL);
-            let limit = first_limit.take().map_or(limit, |first| first.min(limit));
+        let peers = Arc::clone(peers);
+        let thread = Poller::start(self.endpoint.poll_interval, move |end| {
+            let limit = first_limit.take().unwrap_or(Duration::MAX).min(sentinel.poll_limit());
             // It is taken first, so that the poll's answer is the later one.
             let second = second_opinions.as_ref().and_then(|it| it.answers.try_recv().ok());
-            sentinel.poll(&mut kept, &end.at_most(limit));
-            if let Some(second) = second {
-                sentinel.consider(second, &mut kept);
+            sentinel.poll(&mut state, &end.at_most(limit));
+            if state.survey.take_news() {
+                Scout::wake(&sentinel.connector, &sentinel.sentinels, &peers);
             }
-            if kept.is_some() && sentinel.sentinels.claim_second_opinion() {
+            if let Some(second) = second {
+                sentinel.consider(second, &mut state);
+            }
+            if state.stream.is_some() && sentinel.sentinels.claim_second_opinion() {
                 sentinel.request_second_opinion(&mut second_opinions);
             }
-            // Only a poll that succeeds keeps its connection.
-            if kept.is_some() { interval } else { POLL_BACKOFF.max(interval) }
+            sentinel.pause(&state)
         })?;
         Ok(SentinelPoller { thread, lookups, extra_poll })
     }
 }
 
 impl PolledSentinel {
-    fn poll(&self, kept: &mut Option<Stream>, deadline: &Deadline) {
-        let Self { sentinels, number, .. } = self;
+    fn new(connector: &Connector, sentinels: &Arc<Sentinels>, target: PollTarget) -> Self {
+        let server = match &target {
+            PollTarget::InUrl(number) => sentinels.servers[*number].clone(),
+            PollTarget::Learned(peer) => {
+                Server { address: peer.address.clone(), ..sentinels.servers[0].clone() }
+            }
+        };
+        let mut endpoint = connector.endpoint.clone();
+        // That login is for the servers only.
+        endpoint.login = None;
+        // A dead Sentinel's address may be a stranger's by now.
+        if matches!(target, PollTarget::Learned(_)) && !sentinels.need_servers_login.load(Ordering::Relaxed) {
+            endpoint.server.credentials = None;
+        }
+        Self {
+            connector: Connector::new(endpoint, connector.usage),
+            server_connector: Connector::new(connector.endpoint.clone(), connector.usage),
+            sentinels: Arc::clone(sentinels),
+            target,
+            server,
+        }
+    }
+
+    fn poll_limit(&self) -> Duration {
+        self.sentinels.requested_poll_limit().clamp(POLL_LIMIT, LONGEST_POLL)
+    }
+
+    fn pause(&self, state: &KeptConnection) -> Duration {
+        let interval = self.connector.endpoint.poll_interval;
+        if state.stream.is_some() { interval } else { POLL_BACKOFF.max(interval) }
+    }
+
+    fn poll(&self, state: &mut KeptConnection, deadline: &Deadline) {
+        let Self { sentinels, target, .. } = self;
         let began_at = Instant::now();
-        sentinels.set_running_since(*number, Some(began_at));
-        let answer = self.ask(kept, deadline);
-        sentinels.set_running_since(*number, None);
+        sentinels.set_running_since(target, Some(began_at));
+        let answer = self.ask(state, deadline);
+        sentinels.set_running_since(target, None);
 
         match answer {
             // A stop says nothing about the Sentinel.
             _ if deadline.is_operation_over() => {}
-            Ok(named) => sentinels.record(*number, began_at, named, None),
+            Ok((vote, is_same_connection)) => {
+                let named = PollResult::Named { vote: state.survey.with_tools(&vote), is_same_connection };
+                sentinels.record(target, began_at, named, None);
+                // The first answer is the one that a call waits for.
+                if is_same_connection && let Err(error) = self.survey(state, &vote, deadline) {
+                    log::debug!("{error}");
+                }
+            }
             Err(error) => {
                 let result =
                     if deadline.remaining().is_some() { PollResult::Refused } else { PollResult::TimedOut };
-                sentinels.record(*number, began_at, result, Some(error.at_sentinel()));
+                sentinels.record(target, began_at, result, Some(error.at_sentinel()));
             }
         }
     }
@@ -132,31 +183,41 @@ impl PolledSentinel {
     fn extra_poll(&self, end: &Deadline) {
         let began_at = Instant::now();
         if let Ok(Opinion { vote, .. }) = self.ask_over_new_connection(&end.at_most(LONGEST_POLL)) {
-            let named = PollResult::Named { vote, is_same_connection: false };
-            self.sentinels.record(self.number, began_at, named, None);
+            self.sentinels.record_extra(&self.target, began_at, vote);
         }
     }
 
-    /// Asks for the primary, over the `kept` connection if that still works. The answer's connection is left there.
-    fn ask(&self, kept: &mut Option<Stream>, deadline: &Deadline) -> Result<PollResult, CallError> {
-        let own = kept.take().and_then(|stream| self.ask_over(stream, &deadline.at_most(KEPT_LIMIT)).ok());
-        let is_same_connection = own.is_some();
-        let opinion = own.map_or_else(|| self.ask_over_new_connection(deadline), Ok)?;
-        *kept = Some(opinion.stream);
-        Ok(PollResult::Named { vote: opinion.vote, is_same_connection })
+    /// Asks for the primary, over the kept connection if that still works. Returns the vote, and whether it did.
+    fn ask(&self, state: &mut KeptConnection, deadline: &Deadline) -> Result<(Vote, bool), CallError> {
+        let own =
+            state.stream.take().and_then(|stream| self.ask_over(stream, &deadline.at_most(KEPT_LIMIT)).ok());
+        if let Some(Opinion { vote, stream }) = own {
+            state.stream = Some(stream);
+            return Ok((vote, true));
+        }
+
+        let Opinion { vote, stream } = self.ask_over_new_connection(deadline)?;
+        *state = KeptConnection { stream: Some(stream), ..KeptConnection::default() };
+        // The address may now lead to a learned Sentinel, which must not count twice.
+        if matches!(self.target, PollTarget::InUrl(_)) && !self.sentinels.members().is_empty() {
+            self.survey(state, &vote, deadline)?;
+        }
+        Ok((vote, false))
     }
 
     fn ask_over(&self, stream: Stream, deadline: &Deadline) -> Result<Opinion, CallError> {
-        let mut handshake = self.connector.handshake(&self.sentinels.servers[self.number], stream, deadline);
+        let mut handshake = self.connector.handshake(&self.server, stream, deadline);
         let vote = handshake.ask_again(&self.sentinels.primary)?;
         Ok(Opinion { vote, stream: handshake.stream })
     }
 
     fn ask_over_new_connection(&self, deadline: &Deadline) -> Result<Opinion, CallError> {
-        let sentinel = &self.sentinels.servers[self.number];
-        self.connector.open(&sentinel.address, sentinel.tls, deadline, |stream, deadline| {
-            let mut handshake = self.connector.handshake(sentinel, stream, deadline);
-            let vote = handshake.ask(&self.sentinels.primary)?;
+        self.connector.open(&self.server.address, self.server.tls, deadline, |stream, deadline| {
+            let mut handshake = self.connector.handshake(&self.server, stream, deadline);
+            let vote = handshake.ask(&self.sentinels)?;
+            if let PollTarget::Learned(peer) = &self.target {
+                handshake.expect_sentinel_id(&peer.id)?;
+            }
             Ok(Opinion { vote, stream: handshake.stream })
         })
     }
@@ -198,7 +259,7 @@ impl PolledSentinel {
     }
 
     /// Moves the poll to the connection of the `second` opinion, if that is still preferable.
-    fn consider(&self, second: Opinion, kept: &mut Option<Stream>) {
+    fn consider(&self, second: Opinion, state: &mut KeptConnection) {
         let Opinion { vote, stream } = second;
         if !self.sentinels.prefers(&vote) {
             return;
@@ -206,12 +267,11 @@ impl PolledSentinel {
         log::warn!(
             "the server that {} named keeps failing, so the poll moves to another Sentinel there, which names {}; \
              if that Sentinel is stale, shut it down with its server",
-            self.sentinels.servers[self.number].address,
+            self.server.address,
             vote.server
         );
-        *kept = Some(stream);
-        let named = PollResult::Named { vote, is_same_connection: false };
-        self.sentinels.record(self.number, Instant::now(), named, None);
+        *state = KeptConnection { stream: Some(stream), ..KeptConnection::default() };
+        self.sentinels.record_extra(&self.target, Instant::now(), vote);
     }
 }
 
@@ -219,7 +279,8 @@ impl Handshake<'_> {
     /// Logs in to a Sentinel, and asks it for the primary of this name and the epoch of its configuration.
     ///
     /// A Sentinel without a login of its own gets the servers' password only after it has answered `NOAUTH`.
-    fn ask(&mut self, primary: &str) -> Result<Vote, CallError> {
+    fn ask(&mut self, sentinels: &Sentinels) -> Result<Vote, CallError> {
+        let primary = &sentinels.primary;
         let mut replies = self.send_questions(self.auth(), primary)?;
         if matches!(replies.last(), Some(Value::ServerError(error)) if error.code() == "NOAUTH") {
             const ADVICE: &str = "give the Sentinels' login as ?sentinel_username=USER&sentinel_password=PASSWORD \
@@ -231,6 +292,7 @@ impl Handshake<'_> {
             let missing = refused("needs a password (NOAUTH)");
             let wrong = refused("rejected the servers' login");
             let login = self.servers_login.ok_or(missing)?;
+            sentinels.need_servers_login.store(true, Ordering::Relaxed);
             replies = self
                 .send_questions(Some(login.auth()), primary)
                 .map_err(|error| if error.is_login_refused() { wrong.with_source(error) } else { error })?;
@@ -264,6 +326,10 @@ impl Handshake<'_> {
         let details = replies.next().unwrap_or_default();
         let epoch = field(&details, "config-epoch").and_then(|epoch| epoch.parse().ok());
         let replicas = field(&details, "num-slaves").and_then(|count| count.parse().ok());
+        let count = |name: &str| field(&details, name)?.parse().ok();
+        let peers = count("num-other-sentinels")
+            .zip(count("quorum"))
+            .map(|(listed, quorum)| PeerCount { listed, quorum });
         match replies.next().unwrap_or_default() {
             Value::ServerError(error) if is_unknown_command(&error) => Err(self.error(
                 ErrorClass::Permanent,
@@ -282,6 +348,8 @@ impl Handshake<'_> {
                     server,
                     epoch: epoch.unwrap_or_default(),
                     replicas,
+                    tools: 0,
+                    peers,
                 })
                 .ok_or_else(|| self.error(ErrorClass::Transient, "gave an invalid address for the primary")),
         }

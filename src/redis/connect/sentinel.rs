@@ -75,8 +75,8 @@ impl Connector {
         };
 
         // The caller has waited in vain for these look-ups, so its stop reports their threads.
-        for number in search.unanswered() {
-            pollers.of_sentinels[*number].lookups.count_also_in(&self.shared.lookups);
+        for poller in search.unanswered().iter().filter_map(|number| pollers.of_sentinels.get(*number)) {
+            poller.lookups.count_also_in(&self.shared.lookups);
         }
 
         match (outcome, server_error) {
@@ -107,7 +107,7 @@ impl Connector {
         let (Topology::Sentinel(sentinels), Some(pollers)) = (&self.endpoint.topology, &self.pollers) else {
             return SentinelProof::NotNeeded;
         };
-        let is_missing = || matches!(sentinels.proof(server, since), SentinelProof::Missing { .. });
+        let is_missing = || matches!(sentinels.proof(server, since), SentinelProof::Missing(_));
         if is_missing()
             && let Ok(waiter) = sentinels.add_waiter(deadline)
         {
@@ -187,8 +187,8 @@ impl<'a> AnswerWait<'a> {
         if let ExtraPolls::NotBefore(due) = self.sentinels.claim_extra_polls(&awaited, self.overdue_after) {
             return self.until(due);
         }
-        for number in awaited {
-            match self.pollers.of_sentinels[number].start_extra_poll() {
+        for poller in awaited.into_iter().filter_map(|number| self.pollers.of_sentinels.get(number)) {
+            match poller.start_extra_poll() {
                 Ok(poll) => self.extra_polls.push(poll),
                 // The regular poll may still answer.
                 Err(error) => log::debug!("{}", no_thread(error)),

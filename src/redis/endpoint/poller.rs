@@ -7,16 +7,26 @@ use std::{fmt, io};
 
 use crossbeam_channel::{Sender, bounded};
 
+use super::primary::peers::Peer;
 use crate::base::{Instant, defer_on_this_thread, locked, log, named_thread};
 use crate::redis::connect::lookup::Lookups;
 use crate::redis::deadline::{Deadline, Waker};
 
 /// All of these threads.
 pub(in crate::redis) struct Pollers {
-    /// One for each Sentinel, so that a silent one delays no other.
+    /// One for each Sentinel of the URL, so that a silent one delays no other.
     pub(in crate::redis) of_sentinels: Vec<SentinelPoller>,
+    of_peers: Arc<PeerPollers>,
     /// Tries the servers that fallbacks have passed over. The first fallback starts it.
     prober: Mutex<Option<Poller>>,
+}
+
+/// The threads for the Sentinels that the URL lacks.
+#[derive(Default)]
+pub(in crate::redis) struct PeerPollers {
+    /// Tries the candidates, and starts and ends the other threads. It has no `PeerPollers`, so it never joins itself.
+    pub(in crate::redis) scout: Mutex<Option<Poller>>,
+    pub(in crate::redis) of_members: Arc<Mutex<Vec<(Peer, Poller)>>>,
 }
 
 pub(in crate::redis) struct SentinelPoller {
@@ -39,13 +49,16 @@ pub(in crate::redis) struct Poller {
 }
 
 impl Pollers {
-    pub(in crate::redis) fn new(of_sentinels: Vec<SentinelPoller>) -> Self {
-        Self { of_sentinels, prober: Mutex::default() }
+    pub(in crate::redis) fn new(of_sentinels: Vec<SentinelPoller>, of_peers: Arc<PeerPollers>) -> Self {
+        Self { of_sentinels, of_peers, prober: Mutex::default() }
     }
 
     pub(in crate::redis) fn poll_now(&self) {
         for poller in &self.of_sentinels {
             poller.thread.poll_now();
+        }
+        for (_, poller) in locked(&self.of_peers.of_members).iter() {
+            poller.poll_now();
         }
     }
 

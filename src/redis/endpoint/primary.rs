@@ -4,6 +4,7 @@
 //! then by how many they have. [`Rule`] lists what follows from that.
 //!
 //! - [`votes`] keeps the Sentinels' answers, and ranks the servers.
+//! - [`peers`] adds the Sentinels that the URL lacks.
 //! - [`search`] leads a new connection to its server.
 //! - [`second_opinion`] says when a poll leaves its Sentinel for another one at the same address.
 //! - [`proof`] says when most Sentinels last named a server, which a lease needs to know.
@@ -12,6 +13,7 @@
 
 #[cfg(test)]
 mod model;
+pub(in crate::redis) mod peers;
 pub(in crate::redis) mod proof;
 mod rule;
 pub(in crate::redis) mod search;
@@ -56,6 +58,18 @@ impl<C> PrimaryChoice<C> {
 
     pub(in crate::redis) fn votes(&self) -> &Votes {
         &self.votes
+    }
+
+    pub(in crate::redis) fn add_sentinel(&mut self) {
+        self.votes.add();
+    }
+
+    pub(in crate::redis) fn swap_sentinels(&mut self, one: usize, other: usize) {
+        self.votes.swap(one, other);
+    }
+
+    pub(in crate::redis) fn remove_sentinel(&mut self, sentinel: usize) {
+        self.votes.remove(sentinel);
     }
 
     /// Records how a poll of the Sentinel with this number has ended.
@@ -113,7 +127,15 @@ mod tests {
     fn a_connection_is_closed_when_a_vote_makes_another_server_more_credible() {
         let server = |host: &str| Address::Tcp { host: host.to_owned(), port: 1 };
         let named = |(host, epoch)| PollResult::Named {
-            vote: Vote { server: server(host), epoch, run_id: None, replicas: None, is_failing_over: false },
+            vote: Vote {
+                server: server(host),
+                epoch,
+                run_id: None,
+                replicas: None,
+                is_failing_over: false,
+                tools: 0,
+                peers: None,
+            },
             is_same_connection: true,
         };
         // The votes when a connection to "a" opens, after "x" has failed. Then which Sentinel is asked, and its vote.

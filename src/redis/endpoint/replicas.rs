@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::server::Address;
 use crate::base::{Instant, PerProcess, locked, log};
+use crate::redis::info::{Follower, Info};
 
 /// How long a write waits for a replica that counts. Sentinels announce a promotion in less than half of that.
 pub(crate) const REPLICA_WAIT: Duration = Duration::from_secs(3);
@@ -116,23 +117,24 @@ impl ReplicaCount {
 
     /// Takes the text of `INFO replication`. Returns false if the server is a replica itself.
     pub(in crate::redis) fn note(&mut self, info: &str, now: Instant) -> bool {
-        let fields = || info.lines().filter_map(|line| line.split_once(':'));
-        let field = |wanted: &str| fields().find_map(|(name, value)| (name == wanted).then_some(value));
-        if field("role") == Some("slave") {
+        let info = Info(info);
+        if info.text("role") == Some("slave") {
             return false;
         }
-        let history = field("master_replid");
+        let history = info.text("master_replid");
         if self.history.as_deref() != history {
             *self = Self { history: history.map(str::to_owned), ..Self::default() };
         }
 
         let mark = self.mark.map_or(0, |(offset, _)| offset);
-        let replicas = fields().filter(|(name, _)| name.starts_with("slave"));
-        let in_sync = replicas.filter(|(_, replica)| is_in_sync(replica, mark)).count();
+        let has_reached_mark =
+            |follower: &Follower<'_>| follower.number("offset").is_none_or(|offset| offset >= mark);
+        let in_sync =
+            info.followers().filter(|follower| follower.is_answering()).filter(has_reached_mark).count();
         self.counted = self.counted.max(in_sync as u32);
 
         if self.mark.is_none_or(|(_, at)| at + REPLICA_WAIT <= now) {
-            self.mark = field("master_repl_offset").and_then(|offset| Some((offset.parse().ok()?, now)));
+            self.mark = info.number("master_repl_offset").map(|offset| (offset, now));
         }
         self.valid_until = Some(now + COUNT_LASTS);
         true
@@ -149,15 +151,6 @@ impl ReplicaCount {
     pub(in crate::redis) fn note_refusal(&mut self, now: Instant) {
         *self = Self { valid_until: Some(now + REFUSAL_LASTS), ..Self::default() };
     }
-}
-
-/// Whether a replica's line in `INFO` shows that it answers, and has reached the mark. A frozen one stays online.
-fn is_in_sync(replica: &str, mark: u64) -> bool {
-    let field = |name: &str| replica.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix('='));
-    let number = |name| field(name).and_then(|value| value.parse::<u64>().ok());
-    field("state") == Some("online")
-        && number("lag").is_none_or(|seconds| seconds < REPLICA_WAIT.as_secs())
-        && number("offset").is_none_or(|offset| offset >= mark)
 }
 
 #[cfg(test)]

@@ -1,12 +1,16 @@
 //! Shares the [choice of the primary](super::primary) between threads: pollers record answers here, and new connections wait
 //! for them. It closes the connections that the choice evicts, and tells people what is wrong. It decides nothing itself.
 
+mod learning;
+
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 use std::{io, mem};
 
 use super::poller::Pollers;
 use super::primary::PrimaryChoice;
+use super::primary::peers::{Peer, Peers};
 use super::primary::proof::{self, Naming, SentinelProof};
 use super::primary::search::{PrimarySearch, SearchStep};
 use super::primary::votes::{PollResult, PrimaryCandidate, VOTE_LASTS, Vote, Votes};
@@ -30,13 +34,23 @@ const ALIAS_ADVICE: &str = "let them all monitor one address that every client c
 /// The Sentinels that watch one primary. All connections of one endpoint share them.
 #[derive(Debug)]
 pub(in crate::redis) struct Sentinels {
-    /// At least one.
+    /// Those of the URL, and at least one.
     pub(in crate::redis) servers: Vec<Server>,
     /// Their name for the primary.
     pub(in crate::redis) primary: String,
+    /// Whether one of the URL has asked for the servers' login. Otherwise no learned one gets it.
+    pub(in crate::redis) need_servers_login: AtomicBool,
     answers: PerProcess<Mutex<Answers>>,
     /// The connections own them.
     pollers: PerProcess<Mutex<Weak<Pollers>>>,
+}
+
+/// The Sentinel that a thread polls.
+#[derive(Clone, Debug)]
+pub(in crate::redis) enum PollTarget {
+    /// Its number.
+    InUrl(usize),
+    Learned(Peer),
 }
 
 /// A call that waits for answers.
@@ -56,6 +70,9 @@ pub(in crate::redis) enum ExtraPolls {
 
 struct Answers {
     choice: PrimaryChoice<Closer>,
+    peers: Peers,
+    /// Whether a Sentinel has listed its peers, or has refused to.
+    lists_peers: Option<bool>,
     /// For each Sentinel.
     polls: Vec<PollState>,
     /// For each Sentinel.
@@ -85,6 +102,12 @@ struct Trouble {
     is_logged: bool,
 }
 
+#[derive(PartialEq)]
+enum PollKind {
+    Regular,
+    Extra,
+}
+
 enum TroubleNews {
     Lasts,
     HasEnded,
@@ -93,9 +116,14 @@ enum TroubleNews {
 /// For the polling threads.
 impl Sentinels {
     pub(in crate::redis) fn new(servers: Vec<Server>, primary: String) -> Self {
-        let answers =
-            PerProcess::new(Mutex::new(Answers::new(PrimaryChoice::new(Votes::new(servers.len())))));
-        Self { servers, primary, answers, pollers: PerProcess::default() }
+        let answers = PerProcess::new(Mutex::new(Answers::none(servers.len())));
+        Self {
+            servers,
+            primary,
+            need_servers_login: AtomicBool::new(false),
+            answers,
+            pollers: PerProcess::default(),
+        }
     }
 
     /// The threads that poll the Sentinels. If none run, `start` starts them.
@@ -119,8 +147,11 @@ impl Sentinels {
     }
 
     /// Notes that a regular poll has begun, or with `None` that it has ended.
-    pub(in crate::redis) fn set_running_since(&self, number: usize, since: Option<Instant>) {
-        self.answers().polls[number].running_since = since;
+    pub(in crate::redis) fn set_running_since(&self, target: &PollTarget, since: Option<Instant>) {
+        let mut answers = self.answers();
+        if let Some(number) = answers.number_of(target) {
+            answers.polls[number].running_since = since;
+        }
     }
 
     /// Whether to ask the only address over a new connection now.
@@ -136,12 +167,32 @@ impl Sentinels {
     /// Records the result of a poll, and closes the connections to a server that it replaces.
     pub(in crate::redis) fn record(
         &self,
-        number: usize,
+        target: &PollTarget,
         began_at: Instant,
         result: PollResult,
         error: Option<CallError>,
     ) {
+        self.record_poll(target, began_at, result, error, PollKind::Regular);
+    }
+
+    /// Records an answer over another connection than the poll's. That may have reached a learned Sentinel, which must not
+    /// count twice in a proof.
+    pub(in crate::redis) fn record_extra(&self, target: &PollTarget, began_at: Instant, vote: Vote) {
+        let named = PollResult::Named { vote, is_same_connection: false };
+        self.record_poll(target, began_at, named, None, PollKind::Extra);
+    }
+
+    fn record_poll(
+        &self,
+        target: &PollTarget,
+        began_at: Instant,
+        result: PollResult,
+        error: Option<CallError>,
+        kind: PollKind,
+    ) {
         let mut answers = self.answers();
+        let Some(number) = answers.number_of(target) else { return };
+        let sentinel = self.address(&answers, number);
         let now = Instant::now();
         let poll = &mut answers.polls[number];
         // A later poll has overtaken this one.
@@ -155,12 +206,16 @@ impl Sentinels {
             answers.extra_polls_at = None;
         }
 
-        if let PollResult::Named { vote, .. } = &result {
+        if let PollResult::Named { vote, .. } = &result
+            && (kind == PollKind::Regular || answers.peers.members().len() == 0)
+        {
             answers.namings[number] = Some(Naming { vote: vote.clone(), asked_at: began_at });
         }
 
         let was_any_present = answers.choice.votes().is_any_present();
         answers.choice.record(number, result, now);
+        answers.peers.note_poll(number, error.is_none(), now);
+        answers.remove_former_members(now);
         let was_last = was_any_present && !answers.choice.votes().is_any_present();
         let disagree = answers.choice.votes().disagree();
         let disagreement_news = answers.disagreement.update(disagree, now);
@@ -173,14 +228,13 @@ impl Sentinels {
         }
 
         let name = &self.primary;
-        let sentinel = &self.servers[number].address;
         match (error, absence_news) {
             (None, None) => {}
             (None, Some(_)) => log::info!("the Sentinel {sentinel} is available again"),
             (Some(error), _) if was_last => {
                 log::warn!("no Sentinel answers, so a failover of {name:?} would go unnoticed: {error}");
             }
-            (Some(error), Some(_)) => log::warn!("{}", absence(sentinel, Some(&error))),
+            (Some(error), Some(_)) => log::warn!("{}", self.absence(&sentinel, Some(&error))),
             (Some(error), None) => log::debug!("{error}"),
         }
         match disagreement_news {
@@ -223,11 +277,15 @@ impl Sentinels {
     /// A forked child keeps the votes, which protect it while Sentinels restart.
     fn answers(&self) -> MutexGuard<'_, Answers> {
         locked(self.answers.get_or(|inherited| {
-            let choice = inherited.try_lock().map(|answers| answers.choice.for_child());
-            Mutex::new(Answers::new(
-                choice.unwrap_or_else(|_| PrimaryChoice::new(Votes::new(self.servers.len()))),
-            ))
+            let known = inherited.try_lock().map(|it| Answers::new(it.choice.for_child(), it.peers.clone()));
+            Mutex::new(known.unwrap_or_else(|_| Answers::none(self.servers.len())))
         }))
+    }
+
+    fn address(&self, answers: &Answers, number: usize) -> Address {
+        let in_url = self.servers.iter().map(|server| &server.address);
+        let mut all = in_url.chain(answers.peers.members().map(|peer| &peer.address));
+        all.nth(number).expect("the number is from these answers").clone()
     }
 }
 
@@ -266,7 +324,9 @@ impl Sentinels {
     ) -> ExtraPolls {
         let mut answers = self.answers();
         let now = Instant::now();
-        let starts = awaited.iter().map(|number| answers.polls[*number].running_since.unwrap_or(now));
+        let starts = awaited
+            .iter()
+            .filter_map(|number| Some(answers.polls.get(*number)?.running_since.unwrap_or(now)));
         let due = starts.chain(answers.extra_polls_at).max().unwrap_or(now) + overdue_after;
         if now < due {
             return ExtraPolls::NotBefore(due);
@@ -318,12 +378,14 @@ impl Sentinels {
 impl Sentinels {
     /// What the polls that have begun since then prove about this server.
     pub(in crate::redis) fn proof(&self, server: &Address, since: Instant) -> SentinelProof {
-        proof::judge(&self.answers().namings, server, since)
+        proof::judge(&self.answers().namings, self.servers.len(), server, since)
     }
 
     /// Whether enough Sentinels may yet answer for a proof, if all were asked at `asked_at`.
     pub(in crate::redis) fn may_prove(&self, asked_at: Instant) -> bool {
-        self.answers().choice.votes().count_responsive(asked_at) >= proof::needed(self.servers.len())
+        let answers = self.answers();
+        answers.choice.votes().count_responsive(asked_at)
+            >= proof::needed(&answers.namings, self.servers.len())
     }
 
     /// Whether the Sentinels that answer do not say how many replicas there are.
@@ -363,15 +425,17 @@ impl Sentinels {
         }
 
         let answers = self.answers();
-        let absent = (0..self.servers.len()).filter(|number| answers.choice.votes().is_absent(*number));
-        let describe =
-            |number: usize| absence(&self.servers[number].address, answers.polls[number].error.as_ref());
+        let count = answers.polls.len();
+        let absent = (0..count).filter(|number| answers.choice.votes().is_absent(*number));
+        let describe = |number: usize| {
+            self.absence(&self.address(&answers, number), answers.polls[number].error.as_ref())
+        };
         let mut warnings = Vec::from_iter(absent.map(describe));
         drop(answers);
 
         if self.disagree() {
             warnings.push(self.disagreement());
-        } else if warnings.len() > self.servers.len() / 2 {
+        } else if warnings.len() > count / 2 {
             // A new process cannot know what the absent ones have told the others.
             let best = self.answers().choice.votes().candidates().into_iter().next();
             warnings.extend(best.map(|best| unconfirmed(&best.server)));
@@ -406,14 +470,22 @@ impl Sentinels {
         format!("{}; {advice}", self.describe_votes())
     }
 
+    fn absence(&self, sentinel: &Address, error: Option<&CallError>) -> String {
+        let cause = error.map_or_else(|| "it did not answer in time".to_owned(), CallError::to_string);
+        let is_in_url = self.servers.iter().any(|server| server.address == *sentinel);
+        let advice = if is_in_url { "restore it, or replace it in the URL" } else { "restore or replace it" };
+        format!("the Sentinel {sentinel} is unavailable ({cause}); {advice}")
+    }
+
     fn describe_votes(&self) -> String {
+        let answers = self.answers();
         let describe = |PrimaryCandidate { server, epoch, sentinels, .. }: &PrimaryCandidate| {
             let names =
-                Vec::from_iter(sentinels.iter().map(|number| self.servers[*number].address.to_string()));
+                Vec::from_iter(sentinels.iter().map(|number| self.address(&answers, *number).to_string()));
             let verb = if names.len() == 1 { "names" } else { "name" };
             format!("{} {verb} {server} (epoch {epoch})", names.join(" and "))
         };
-        let votes = self.answers().choice.votes().clone();
+        let votes = answers.choice.votes();
         let candidates = votes.candidates();
         let mut text = Vec::from_iter(candidates.iter().map(describe)).join(", but ");
         if is_one_server(&candidates) {
@@ -439,8 +511,14 @@ impl Sentinels {
 }
 
 impl Answers {
-    fn new(choice: PrimaryChoice<Closer>) -> Self {
+    fn none(in_url: usize) -> Self {
+        Self::new(PrimaryChoice::new(Votes::new(in_url)), Peers::new(in_url))
+    }
+
+    fn new(choice: PrimaryChoice<Closer>, peers: Peers) -> Self {
         Self {
+            peers,
+            lists_peers: None,
             polls: vec![PollState::default(); choice.votes().sentinel_count()],
             namings: vec![None; choice.votes().sentinel_count()],
             choice,
@@ -479,9 +557,4 @@ fn unconfirmed(server: &Address) -> String {
         "most Sentinels do not answer, so {server} may be an old primary; running processes that have heard of another \
          can refuse this one for up to {VOTE_LASTS:?}, or until they are restarted"
     )
-}
-
-fn absence(sentinel: &Address, error: Option<&CallError>) -> String {
-    let cause = error.map_or_else(|| "it did not answer in time".to_owned(), CallError::to_string);
-    format!("the Sentinel {sentinel} is unavailable ({cause}); restore it, or replace it in the URL")
 }

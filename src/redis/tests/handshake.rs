@@ -78,7 +78,7 @@ proptest! {
             rights: USAGE.rights,
             role_warning: &crate::base::log::WarningFlag::default(),
         };
-        match handshake.log_in() {
+        match handshake.log_in(&[]) {
             Ok(_) => {
                 let says = |text: &[u8]| sent.windows(text.len()).any(|part| part == text);
                 prop_assert!(

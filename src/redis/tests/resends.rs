@@ -157,7 +157,7 @@ impl<'a> Case<'a> {
             return describe(&connection.finish(&request, None, sent, &deadline).replies);
         }
         let wait = self.has("wait").then(|| cmd("WAIT"));
-        let Response { mut replies, wait, mut route, is_outdated } =
+        let Response { mut replies, wait, mut route, is_outdated, .. } =
             connection.call_and_wait(&request, wait.as_ref(), &deadline);
         connection.ask_again(&mut route, KEY, &cmd("CHECK"), &deadline);
         replies.extend(wait);

@@ -24,7 +24,8 @@ use self::stall::Stall;
 use super::reply::decode;
 use crate::base::{Instant, os};
 use crate::redis::{
-    CONFIRMATION_LIMIT, CallError, Connection, Deadline, Generation, Reply, Request, Response, Usage, slot,
+    CONFIRMATION_LIMIT, CallError, Connection, Deadline, Generation, Reply, Request, Response, ServerId,
+    Usage, slot,
 };
 use crate::runner::threads::StopSignal;
 
@@ -219,6 +220,19 @@ impl BoundedConnection {
             return self.call_confirmed(limit, &request).swap_remove(0);
         }
         self.request_until(&Arc::clone(&self.stop), limit, &request)
+    }
+
+    /// The id of the server that has this key, unless it hides that.
+    pub(in crate::runner::store) fn server_id(&mut self, key: &str) -> Result<Option<ServerId>, CallError> {
+        let request = Request::identify(key);
+        let mut server = None;
+        let send = |connection: &mut Connection, deadline: &Deadline| {
+            let mut response = connection.call_and_wait(&request, None, deadline);
+            server = response.server.take();
+            response
+        };
+        self.with_connection(&Arc::clone(&self.stop), self.call_limit, &request, send).swap_remove(0)?;
+        Ok(server.and_then(|server| server.id))
     }
 
     /// Sends a request of one command.

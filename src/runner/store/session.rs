@@ -8,7 +8,7 @@ use super::connection::BoundedConnection;
 use super::keys::QueueKeys;
 use super::queue::QueueStore;
 use super::reply::int;
-use crate::redis::{CallError, Outcome, Reply, Request};
+use crate::redis::{CallError, Info, Outcome, Reply, Request, ServerId, evicts_only_expiring_keys};
 use crate::runner::error::{Error, ErrorKind};
 
 /// One queue, and the connection on which a thread works with it.
@@ -84,19 +84,21 @@ impl Session<'_> {
                 return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
             }
         };
-        let field = |name: &str| info.lines().find_map(|line| line.strip_prefix(name));
-        match field("maxmemory_policy:") {
-            Some(policy) if policy.starts_with("allkeys") && field("maxmemory:") != Some("0") => {
-                Err(Error::new(
-                    ErrorKind::Permanent,
-                    format!(
-                        "nothing was stored, because Redis may evict it: its maxmemory-policy is {policy}; set that to noeviction, \
+        match Info(&info).eviction_policy() {
+            Some(policy) if !evicts_only_expiring_keys(policy) => Err(Error::new(
+                ErrorKind::Permanent,
+                format!(
+                    "nothing was stored, because Redis may evict it: its maxmemory-policy is {policy}; set that to noeviction, \
                      after moving any cache to another server"
-                    ),
-                ))
-            }
+                ),
+            )),
             _ => Ok(()),
         }
+    }
+
+    /// The id of the stream's server, unless it hides that.
+    pub(crate) fn server_id(&mut self) -> Result<Option<ServerId>, CallError> {
+        self.connection.server_id(&self.keys.stream)
     }
 
     /// Sends a command about this key, and returns its reply.

@@ -3,6 +3,7 @@
 //! A certificate authority of the test stands in for the public ones, and every host name resolves to loopback.
 
 mod certificates;
+mod replies;
 mod settings;
 
 use std::time::Duration;

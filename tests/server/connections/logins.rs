@@ -22,7 +22,8 @@ pub(crate) const OF_STRICT: [&str; 2] = ["+info", "+wait"];
 
 pub(crate) const OF_CLUSTER: [&str; 1] = ["+asking"];
 
-pub(crate) const OF_SENTINEL: [&str; 3] = ["-@all", "+sentinel|get-master-addr-by-name", "+sentinel|master"];
+pub(crate) const OF_SENTINEL: [&str; 4] =
+    ["-@all", "+sentinel|get-master-addr-by-name", "+sentinel|master", "+sentinel|replicas"];
 
 /// The rights that a user needs, as the guide documents them.
 const KEYS: [&str; 2] = ["~taskrunner:leader:*", "~{taskrunner:leader:*"];

@@ -4,9 +4,12 @@ mod expiring_logins;
 #[cfg(target_os = "linux")]
 mod forks;
 mod hosted;
+pub(crate) mod imitations;
 mod late_actors;
+mod learned_sentinels;
 pub(crate) mod logins;
 mod migrating_slot;
+mod moved_address;
 mod old_primary;
 mod one_login;
 mod outages;
@@ -20,4 +23,4 @@ mod sentinels;
 mod stale_sentinels;
 mod switchover;
 mod tls;
-mod topologies;
+pub(crate) mod topologies;

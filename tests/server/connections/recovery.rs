@@ -239,7 +239,7 @@ fn nothing_that_was_given_up_is_sent_when_the_server_is_back() {
         let words: Vec<_> = line.split("\" \"").map(|word| word.trim_end_matches('"')).collect();
         let number = |at: usize| words[at].parse::<u64>().expect("a number");
         match (line.contains("] \"EVAL"), words.len()) {
-            (true, 19) => assert!(number(8) >= before + 10, "attempt {} had been given up", words[8]),
+            (true, 20) => assert!(number(8) >= before + 10, "attempt {} had been given up", words[8]),
             (true, 8..) => return assert!(number(6) > old, "{:?} had been given up", &words[5..]),
             _ => {}
         }

@@ -75,7 +75,7 @@ pub(super) fn primary_and_replica() -> (Server, Server) {
 pub(super) fn sentinel_of(primary: &Server) -> Server {
     let port = primary.port();
     let sentinel = Server::configured(&format!("sentinel monitor m 127.0.0.1 {port} 1\n"), &["--sentinel"]);
-    let acl = "ACL SETUSER watch on >pw -@all +sentinel|get-master-addr-by-name +sentinel|master";
+    let acl = "ACL SETUSER watch on >pw -@all +sentinel|get-master-addr-by-name +sentinel|master +sentinel|replicas";
     assert_eq!(sentinel.command(&acl.split(' ').collect::<Vec<_>>()).text(), "OK");
     sentinel
 }

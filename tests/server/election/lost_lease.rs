@@ -13,14 +13,14 @@ use harness::{CAP, Process, Proxy, Server, eventually, in_own_process, run, wait
 use taskrunner::election::{Elector, history, inspect};
 
 /// A leader that cannot notice a loss until its link passes again.
-struct CutOff {
+pub(super) struct CutOff {
     elector: Elector,
     link: Proxy,
     token: u64,
 }
 
 impl CutOff {
-    fn start(server: &Server) -> Self {
+    pub(super) fn start(server: &Server) -> Self {
         lead_and_stop(server);
         let link = Proxy::to(server);
         let elector = long_lease(&link.plain_url(), "job").start().expect("good options");
@@ -32,7 +32,7 @@ impl CutOff {
 
     /// Checks that the standby does not win on this server, and that the leader then gets its lease back there.
     #[track_caller]
-    fn outlasts(&self, standby: &Elector, server: &Server) {
+    pub(super) fn outlasts(&self, standby: &Elector, server: &Server) {
         let mut admin = server.admin();
         let scripts = admin.scripts();
         wait_until(|| admin.scripts() > scripts + 3 || standby.is_leader());
@@ -52,7 +52,7 @@ impl CutOff {
 }
 
 /// A standby that tries often.
-fn standby(url: &str) -> Elector {
+pub(super) fn standby(url: &str) -> Elector {
     builder(url, "job").ttl(LONG).wait(50 * MS).start().expect("good options")
 }
 
@@ -68,7 +68,7 @@ fn evict(server: &Server, policy: &str) {
 }
 
 /// Leaves the record of a term that has ended. Returns the lease key.
-fn lead_and_stop(server: &Server) -> String {
+pub(super) fn lead_and_stop(server: &Server) -> String {
     let former = long_lease(&server.url(), "job").start().expect("good options");
     leads(&former);
     former.stop().expect("it releases");

@@ -10,6 +10,7 @@ mod failing_jobs;
 pub(crate) mod fencing;
 mod following;
 mod history;
+mod known_server;
 mod lease_prefix;
 mod lost_lease;
 mod lost_progress;

@@ -500,9 +500,7 @@ impl Fleet {
             let server = ServerState {
                 now,
                 time_us: now.as_micros() as u64,
-                id: &DataSetId::default(),
-                age: Duration::MAX,
-                has_dropped_keys: false,
+                claim: &crate::redis::ServerClaim::never_changed(),
                 data_set: &DataSetId::default(),
                 replicas: 0,
                 wake: None,

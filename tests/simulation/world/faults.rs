@@ -262,7 +262,7 @@ impl<C: Chance> World<'_, C> {
     /// The server loses data.
     fn lose(&mut self, node: usize, what: impl FnOnce(&mut GroupKeys)) {
         self.checker.term_lost = true;
-        self.servers.nodes[node].server.has_dropped_keys = true;
+        self.servers.nodes[node].server.losses += 1;
         self.serve(node, Cause::Outside, |server, _| what(&mut server.keys));
         self.note_checkpoint_loss();
     }

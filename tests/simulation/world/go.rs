@@ -39,8 +39,18 @@ impl<C: Chance> World<'_, C> {
             let wait = go.wait;
             return self.push(wait, Event::GoTurn { life });
         }
-        let packet =
-            Packet { who: GO, life, op, id, ttl, ask: Ask::Go(ask), node: 0, wait: None, reply: Some(SOON) };
+        let packet = Packet {
+            who: GO,
+            life,
+            op,
+            id,
+            ttl,
+            ask: Ask::Go(ask),
+            claim: None,
+            node: 0,
+            wait: None,
+            reply: Some(SOON),
+        };
         let boot = self.servers.primary().boot;
         self.push(SOON, Event::Arrive { packet, boot });
         self.push(pause, Event::GoTurn { life });
@@ -78,6 +88,7 @@ impl<C: Chance> World<'_, C> {
             id,
             ttl,
             ask: Ask::Go(GoAsk::Release),
+            claim: None,
             node: 0,
             wait: None,
             reply: None,

@@ -14,12 +14,14 @@ mod outages;
 mod register;
 mod replication;
 mod sentinels;
+mod sightings;
 mod threads;
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
 use std::time::Duration;
 
+pub(super) use self::sightings::SocketSighting;
 use super::chance::Chance;
 use super::checker::{Checker, Figures};
 use super::instance::Instance;
@@ -181,6 +183,7 @@ struct Packet {
     id: InstanceId,
     ttl: Duration,
     ask: Ask,
+    claim: Option<crate::redis::ServerClaim>,
     /// The server that it is sent to.
     node: usize,
     /// The acknowledgements that the reply waits for.

@@ -10,8 +10,9 @@ use crate::election::model::{Action, Answer, FollowUpScript, LeaseOperation, Lea
 use crate::election::rules::machine::Input;
 use crate::election::rules::succession::HEAD_START;
 use crate::election::store::evaluation::{ReplicaWait, after_follow_up};
+use crate::election::store::loss::{first_ages, is_undated};
 use crate::election::store::strict::evaluate;
-use crate::redis::{CallError, Outcome};
+use crate::redis::{CallError, ClaimedAges, Outcome};
 
 /// Marks the number of a second request, which follows from the answer to the first.
 const FOLLOWS: u64 = 1 << 40;
@@ -38,12 +39,19 @@ impl<C: Chance> World<'_, C> {
         if self.servers.nodes[it.view].server.outages > 0 {
             return self.answered(who, op, Err(passing(Outcome::NotSent)));
         }
-        let operation = it.operation(request.action);
-        self.transmit(who, op, operation.clone(), ReplicaWait::for_batch(&[operation]));
+        let batch = [it.operation(request.action)];
+        self.transmit(who, op, batch[0].clone(), first_ages(&batch), ReplicaWait::for_batch(&batch));
     }
 
     /// Sends a call to the server that the instance takes for the primary.
-    fn transmit(&mut self, who: usize, op: u64, call: LeaseOperation, wait: Option<ReplicaWait>) {
+    fn transmit(
+        &mut self,
+        who: usize,
+        op: u64,
+        call: LeaseOperation,
+        ages: ClaimedAges,
+        wait: Option<ReplicaWait>,
+    ) {
         let now = self.now;
         let it = &self.instances[who];
         let (ttl, id, life, node) = (it.ttl(), it.id.clone(), it.life, it.asks);
@@ -59,7 +67,8 @@ impl<C: Chance> World<'_, C> {
         }
         self.through(who, number, &mut request, hole_out.max(self.cut_until(who, node)));
         self.through(who, number, &mut reply, hole_in);
-        let packet = Packet { who, life, op, id, ttl, ask: Ask::Ours(call), node, wait, reply };
+        let claim = Some(self.claim(who, node, ages));
+        let packet = Packet { who, life, op, id, ttl, ask: Ask::Ours(call), claim, node, wait, reply };
         let boot = self.servers.nodes[node].server.boot;
         // After the last fault all deliveries are fast.
         let latest = self.plan.quiet_at.max(now + MS);
@@ -111,7 +120,8 @@ impl<C: Chance> World<'_, C> {
         // First expire the lease, so that its end does not count as an effect of this request.
         self.expire_lease(node);
         self.serve(node, cause, |server, now| {
-            let Packet { id, ttl, ask, .. } = &packet;
+            let Packet { id, ttl, ask, claim, .. } = &packet;
+            server.claim.clone_from(claim);
             result = match bug {
                 Some(bug) => bug.execute(server, now, id, *ttl, ask),
                 None => server.execute(now, id, *ttl, ask),
@@ -190,6 +200,11 @@ impl<C: Chance> World<'_, C> {
         if let Some(concluded) = it.concluded.take() {
             return self.answered(who, op, after_follow_up(concluded.result, result));
         }
+        if is_undated(&result) {
+            let call = it.operation(request.action);
+            self.date_server(who, node);
+            return self.transmit(who, op, call, ClaimedAges::Always, packet.wait);
+        }
         if matches!(request.action, Action::Acquire { .. }) && result.is_ok() {
             self.volunteer_if_asked(who, node);
         }
@@ -197,7 +212,8 @@ impl<C: Chance> World<'_, C> {
         let acknowledged = self.plan.bug.map_or(acknowledged, |bug| bug.acknowledged(&result, acknowledged));
         let operation = it.operation(request.action);
         let forget = self.plan.bug.and_then(|bug| bug.follow_up(&result));
-        let mut concluded = evaluate(&operation, result, &Ok(acknowledged));
+        let rejected = result.as_ref().ok().and_then(|reply| self.check_win(&packet, &operation, reply));
+        let mut concluded = rejected.unwrap_or_else(|| evaluate(&operation, result, &Ok(acknowledged)));
         if self.plan.has_sentinels
             && let Ok(answer) = concluded.result
         {
@@ -214,7 +230,7 @@ impl<C: Chance> World<'_, C> {
             None => self.answered(who, op, concluded.result),
             Some(call) => {
                 self.instances[who].concluded = Some(concluded);
-                self.transmit(who, op, call, None);
+                self.transmit(who, op, call, ClaimedAges::IfFresh, None);
             }
         }
     }

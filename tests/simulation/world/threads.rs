@@ -34,7 +34,7 @@ impl<C: Chance> World<'_, C> {
         (it.last_demotion, it.request, it.seen) = (None, None, 0);
         it.known_term = 0;
         it.checkpoint = KnownCheckpoint::default();
-        it.concluded = None;
+        (it.concluded, it.sighting) = (None, None);
         self.set_alarm(who);
     }
 

@@ -160,7 +160,8 @@ impl OwnLease {
         let (can_restore, has_ended_parking) = match request.action {
             // The deadline may have lapsed on the way.
             Action::Restore { has_lapsed, ends_parking, .. } => {
-                (has_lapsed != self.has_lapsed, ends_parking.is_some())
+                // With 0, it has only recorded the loss.
+                (has_lapsed != self.has_lapsed, ends_parking.is_some_and(|at| at > 0))
             }
             _ => (true, false),
         };

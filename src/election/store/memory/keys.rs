@@ -24,8 +24,9 @@ use crate::election::model::{
     next_token,
 };
 use crate::election::rules::succession::RESERVED_RETRY;
+use crate::election::store::loss::undated;
 use crate::lua::constants::LONGEST_LEASE_MS;
-use crate::redis::{CallError, ErrorClass, Outcome};
+use crate::redis::{CallError, ErrorClass, Losses, Outcome, ServerClaim, ServerId};
 
 /// For a standby's lifetime, a lease without an expiry counts as this long.
 const LONGEST_LEASE: Duration = Duration::from_millis(LONGEST_LEASE_MS);
@@ -40,11 +41,13 @@ pub(crate) struct GroupKeys {
     /// The token that the next term must exceed, a field of the term key.
     pub(crate) floor: Option<u64>,
     /// The server on which the latest lease was recorded, a field of the term key.
-    pub(crate) server: Option<DataSetId>,
+    pub(crate) server: Option<ServerId>,
     /// The server on which the last term was won, a field of the term key.
-    pub(crate) won_on: Option<DataSetId>,
+    pub(crate) won_on: Option<ServerId>,
     /// The latest time at which the term key may have lost a term, one of its fields.
     pub(crate) lost_at: Option<Duration>,
+    /// When the term key was found missing, and the losses that were claimed then. One of its fields.
+    pub(crate) created: Option<(Duration, Option<Losses>)>,
     /// The token of a term whose job has taken the lease back after its deadline, a field of the term key.
     pub(crate) taken_back: Option<u64>,
     /// The recorded expiry after which that job has had its time to do so, a field of the term key.
@@ -89,13 +92,9 @@ pub(crate) struct ServerState<'a> {
     pub(crate) now: Duration,
     /// Redis' `TIME`, in microseconds.
     pub(crate) time_us: u64,
-    /// Changes with a restart or a promotion.
-    pub(crate) id: &'a DataSetId,
-    /// For how long it has had that id at least.
-    pub(crate) age: Duration,
-    /// Whether it was ever flushed, or has evicted keys without an expiry.
-    pub(crate) has_dropped_keys: bool,
-    /// Also changes with a full sync.
+    /// What the caller takes the server for.
+    pub(crate) claim: &'a ServerClaim,
+    /// Changes with a restart, a promotion or a full sync.
     pub(crate) data_set: &'a DataSetId,
     /// How many replicas are attached.
     pub(crate) replicas: u32,
@@ -139,7 +138,7 @@ impl GroupKeys {
     ) -> Result<ScriptReply, CallError> {
         let &LeaseOperation { ref id, ttl, strict, .. } = operation;
         let known_ttl = operation.known_ttl();
-        self.take_offer(operation, server);
+        self.take_offer(operation, server)?;
         match operation.script {
             LeaseScript::Acquire { attempt, floor, wait, rank, after_outage, late_after, .. } => {
                 // A caller that finds the lease held becomes a standby. `record_standby` then sets the real lifetime.
@@ -203,7 +202,7 @@ impl GroupKeys {
         request: &AcquireRequest,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        self.note_loss(request.floor, request.known_ttl, server);
+        self.note_loss(request.floor, request.known_ttl, server)?;
         self.cap_expiry(server.now);
         if self.is_held_by_another(request) {
             return Ok(self.look(server.now).into());
@@ -222,18 +221,29 @@ impl GroupKeys {
         if let Some(parked_for) = self.wait_if_parked(request, replicas.is_new_data_set, server.now) {
             return Ok(replicas.reply(Answer::Held(HeldLease::lost(parked_for)), server));
         }
+        let has_expired =
+            self.lease.is_none() && self.term.as_ref().and_then(|term| term.until) > Some(Duration::ZERO);
+        if has_expired && server.claim.ages.is_none() {
+            return Err(undated());
+        }
         if self.reserve_for_better_standby(request, last_term.token, server) {
             return Ok(Answer::Held(reserved_lease()).into());
         }
 
         self.begin_term(request, token, server);
-        self.won_on = Some(server.id.clone());
+        self.won_on = server.claim.id.clone().or(self.won_on.take());
         (self.lost_at, self.taken_back, self.waited) = (None, None, None);
         // The caller reports a token that is far ahead of the server's time, which shows that a clock was once wrong.
         let ahead = Duration::from_micros(token.saturating_sub(server.time_us));
         // A strict caller checks that the data set is still the same after it has waited for the replicas.
         let data_set = request.strict.is_some().then(|| server.data_set.clone());
-        Ok(ScriptReply { answer: Answer::Won { token, ahead }, data_set, counted: replicas.counted })
+        let is_new_group = self.created.is_some();
+        Ok(ScriptReply {
+            answer: Answer::Won { token, ahead },
+            data_set,
+            counted: replicas.counted,
+            is_new_group,
+        })
     }
 
     /// Reserves a free lease for any standbys that should lead before the caller, and wakes them. Returns whether the
@@ -264,7 +274,7 @@ impl GroupKeys {
         let mut term = StoredTerm { token, holder: caller.id.clone(), attempt, ttl, until: expires, ..last };
         term.set_strictness(strict);
         self.term = Some(term);
-        self.server = Some(server.id.clone());
+        self.record_server(server);
     }
 
     /// Records a caller that has not won. Its next attempt is due when the lease ends or after `wait`, whichever is
@@ -301,8 +311,9 @@ impl GroupKeys {
         let left = remaining(lease, server.now).unwrap_or(ttl);
         lease.expires = Some(server.now.saturating_add(ttl));
         term.until = lease.expires;
-        self.note_new_server(server);
-        let parked_at = self.parked_at(strict).filter(|_| self.floor <= Some(token));
+        // A restore has yet to record the loss.
+        let unrecorded = (strict.is_none() && self.has_moved(server)).then_some(0);
+        let parked_at = unrecorded.or(self.parked_at(strict)).filter(|_| self.floor <= Some(token));
         Ok(replicas
             .reply(Answer::Renewed { left, resign: is_asked_to_resign, proved_at: None, parked_at }, server))
     }
@@ -363,7 +374,7 @@ impl GroupKeys {
         let floor = floor.max(self.floor.unwrap_or(0));
         if last_token == 0 {
             self.lost_at = Some(now);
-            self.server = Some(server.id.clone());
+            self.record_server(server);
         }
         if let Answer::Held(HeldLease { token: Some(token), .. }) = self.look(now) {
             // The leader still needs its token to renew during its clean-up.
@@ -605,7 +616,7 @@ impl ReplicaCheck {
     /// The reply with any answer but a win.
     fn reply(&self, answer: Answer, server: ServerState<'_>) -> ScriptReply {
         let data_set = self.is_new_data_set.then(|| server.data_set.clone());
-        ScriptReply { answer, data_set, counted: self.counted }
+        ScriptReply { data_set, counted: self.counted, ..answer.into() }
     }
 }
 

@@ -17,6 +17,7 @@ use crate::election::model::{
     parse_token,
 };
 use crate::election::store::evaluation::ReplicaWait;
+use crate::election::store::loss::undated;
 use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome, Reply, shortened};
 
 /// How many replicas have acknowledged a batch, or why that is unknown.
@@ -29,17 +30,8 @@ thread_local! {
 }
 
 /// The command that calls an operation's script. The arguments are in the order that the script's first comment gives.
+/// Those for which [`takes_claim`] holds still lack their last argument.
 pub(crate) fn command(operation: &LeaseOperation) -> Cmd {
-    command_with_acquire_script(script!("acquire.lua"), operation)
-}
-
-/// The command for a session's first acquire, whose script also reads the server's eviction policy.
-pub(super) fn first_acquire_command(acquire: &LeaseOperation) -> Cmd {
-    command_with_acquire_script(script!("first_acquire.lua"), acquire)
-}
-
-/// The command for an operation. An acquire calls `acquire_script`.
-fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation) -> Cmd {
     let LeaseOperation { group, strict, .. } = operation;
     let id = operation.id.as_str();
     let ttl = millis(operation.ttl);
@@ -47,7 +39,7 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
         LeaseScript::Acquire { attempt, floor, wait, rank, after_outage, .. } => {
             // A `!` after the rank carries `after_outage`.
             let rank = format!("{rank}{}", if after_outage { "!" } else { "" });
-            eval_after_offer(acquire_script, operation, caller(operation, floor, attempt, rank, wait))
+            eval_after_offer(script!("acquire.lua"), operation, caller(operation, floor, attempt, rank, wait))
         }
         LeaseScript::Restore { token, attempt, rank, has_lapsed, ends_parking } => {
             let caller = caller(operation, token, attempt, rank.to_string(), Duration::ZERO);
@@ -77,6 +69,20 @@ fn command_with_acquire_script(acquire_script: &str, operation: &LeaseOperation)
         LeaseScript::Job(ref job) => job_command(group, id, job),
         LeaseScript::FollowUp(ref follow_up) => follow_up_command(operation, follow_up),
     }
+}
+
+/// Whether the operation's script gets a claim about its server.
+pub(super) fn takes_claim(operation: &LeaseOperation) -> bool {
+    may_note_loss(operation)
+        || matches!(operation.script, LeaseScript::Renew { .. } | LeaseScript::Release { .. })
+}
+
+/// Whether the operation's script has to know if a missing record is a new group.
+pub(super) fn may_note_loss(operation: &LeaseOperation) -> bool {
+    use LeaseScript::{Acquire, RaiseFloor, Restore};
+
+    operation.offer().is_some()
+        || matches!(operation.script, Acquire { .. } | Restore { .. } | RaiseFloor { .. })
 }
 
 /// The arguments that `follow.lua` describes.
@@ -181,6 +187,9 @@ pub(super) fn read_reply(operation: &LeaseOperation, reply: Reply) -> Option<Res
         Ok(Value::Array(items)) if matches!(&items[..], [word] if text(word) == Some("other_kind")) => {
             Some(Err(other_kind_error(operation.group.kind())))
         }
+        Ok(Value::Array(items)) if matches!(&items[..], [word] if text(word) == Some("undated")) => {
+            Some(Err(undated()))
+        }
         Ok(reply) => parse_reply(operation, &reply).map(Ok),
         Err(error) => Some(Err(explain_wrong_key(&operation.group, error))),
     }
@@ -246,8 +255,9 @@ pub(super) fn parse_reply(operation: &LeaseOperation, reply: &Value) -> Option<S
 fn parse_own_reply(operation: &LeaseOperation, word: &str, rest: &[Value]) -> Option<ScriptReply> {
     match operation.script {
         LeaseScript::Acquire { floor, .. } => match (word, rest) {
-            ("won", [token, time, data_set @ ..]) => {
-                with_data_set_if_strict(operation, parse_win(token, time, floor)?, data_set)
+            ("won" | "won_new", [token, time, data_set @ ..]) => {
+                let reply = with_data_set_if_strict(operation, parse_win(token, time, floor)?, data_set)?;
+                Some(ScriptReply { is_new_group: word == "won_new", ..reply })
             }
             ("lost", [left, data_set @ ..]) => {
                 with_data_set_if_strict(operation, parse_lost(left)?, data_set)
@@ -415,7 +425,7 @@ fn with_data_set_if_strict(
     let counted = if count.is_empty() { None } else { Some(parse_counted(count)?) };
     // A win is confirmed by its data set.
     let is_complete = data_set.is_some() || !matches!(answer, Answer::Won { .. });
-    is_complete.then_some(ScriptReply { answer, data_set, counted })
+    is_complete.then_some(ScriptReply { data_set, counted, ..answer.into() })
 }
 
 /// Parses `[replicas]` or `[replicas, missing_since]`, where `missing_since` is the server's Unix time in milliseconds.

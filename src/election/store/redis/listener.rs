@@ -3,6 +3,7 @@
 //! All followers hear of a release on the group's *release channel*. The candidate that should lead next, the
 //! *successor*, hears of it a moment earlier on its *own channel*.
 
+use super::forecast::WinForecast;
 use crate::election::model::{Group, keys, parse_token};
 use crate::election::store::{Listener, ListenerEvent};
 use crate::redis::{CallError, Deadline, PubSubEvent, Subscription, Waker};
@@ -12,11 +13,13 @@ pub(super) struct RedisListener {
     subscription: Subscription,
     /// The release channel, and then the candidate's own. Empty before the first call, and after an error.
     channels: Vec<String>,
+    /// That of the session whose attempts follow the notifications.
+    forecast: WinForecast,
 }
 
 impl RedisListener {
-    pub(super) fn new(subscription: Subscription) -> Self {
-        Self { subscription, channels: Vec::new() }
+    pub(super) fn new(subscription: Subscription, forecast: WinForecast) -> Self {
+        Self { subscription, channels: Vec::new(), forecast }
     }
 }
 
@@ -33,6 +36,7 @@ impl Listener for RedisListener {
                 Ok(PubSubEvent::Nothing) => return Ok(ListenerEvent::Nothing),
                 Ok(PubSubEvent::Message { channel, payload }) => {
                     if let Some(event) = read_notification(&channel, &payload, group) {
+                        self.forecast.expect_win();
                         return Ok(event);
                     }
                 }

@@ -5,11 +5,10 @@ use std::collections::HashMap;
 use redis::{Cmd, FromRedisValue, Value, cmd};
 
 use super::RedisStore;
-use super::listener::RedisListener;
 use super::session::RedisSession;
 use crate::election::model::{Error, Group, keys};
 use crate::election::store::{LentSession, Listener, Session};
-use crate::redis::{CallError, Deadline, ErrorCode, Request};
+use crate::redis::{CallError, Deadline, ErrorCode, Outcome, Request};
 
 const CHECK: &str = script!("check.lua");
 const INFO: &str = script!("info.lua");
@@ -20,14 +19,13 @@ pub(crate) struct Probe(RedisSession);
 impl Probe {
     /// A new connection and a listener, as an elector opens them.
     pub(crate) fn with_listener(store: &RedisStore) -> Result<(Self, impl Listener), Error> {
-        let (connection, subscription) =
-            store.endpoint.connection_and_subscription(store.usage()).map_err(Error::session)?;
-        Ok((Self(RedisSession::new(connection)), RedisListener::new(subscription)))
+        let (session, listener) = store.session_with_listener().map_err(Error::session)?;
+        Ok((Self(session), listener))
     }
 
     /// Takes one of the store's idle probes, or opens a new one.
     pub(crate) fn lend(store: &RedisStore) -> Result<LentSession<'_, Self>, Error> {
-        let open = || Ok(Box::new(Self(RedisSession::new(store.endpoint.connection(store.usage())?))));
+        let open = || Ok(Box::new(Self(store.session()?)));
         LentSession::new(store.kept.as_deref(), open)
     }
 
@@ -37,7 +35,22 @@ impl Probe {
 
     /// The INFO of the server that has this key, which must not hold the user's data. Empty if the user may not read INFO.
     pub(crate) fn info(&mut self, key: &str, deadline: &Deadline) -> Result<String, CallError> {
-        self.call(key, cmd("EVAL").arg(INFO).arg(1).arg(key), deadline)
+        match self.call(key, cmd("EVAL").arg(INFO).arg(1).arg(key), deadline)? {
+            Some(info) => Ok(info),
+            None => self.info_outside_scripts(key, deadline),
+        }
+    }
+
+    /// The same for a server that refuses INFO inside scripts. The last call must have been about this key.
+    pub(crate) fn info_outside_scripts(
+        &mut self,
+        key: &str,
+        deadline: &Deadline,
+    ) -> Result<String, CallError> {
+        match self.call(key, &cmd("INFO"), deadline) {
+            Err(error) if error.outcome() == Outcome::Refused => Ok(String::new()),
+            result => result,
+        }
     }
 
     /// Reads strict mode's numbers of replicas as `(configured, counted)`. The second is recorded only if more replicas

@@ -5,6 +5,7 @@
 
 mod follow_ups;
 mod primary;
+mod server;
 mod strict;
 mod volunteer;
 
@@ -13,14 +14,16 @@ use std::time::Duration;
 
 use redis::Cmd;
 
-use super::codec::{command, first_acquire_command, read_reply};
-use super::eviction::unwrap_and_warn_of_eviction;
+use super::codec::{command, may_note_loss, read_reply, takes_claim};
+use super::forecast::WinForecast;
 use crate::base::Instant;
-use crate::election::model::{Answer, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
+use crate::election::model::{Answer, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply, keys};
 use crate::election::rules::succession::HEAD_START;
 use crate::election::store::Session;
+use crate::election::store::loss::first_ages;
 use crate::redis::{
-    CallError, CallRoute, Connection, Deadline, Lookups, Outcome, Reply, Request, Response, Waker,
+    CallError, CallRoute, ClaimedAges, Connection, Deadline, Lookups, Outcome, Reply, Request, Response,
+    Waker,
 };
 
 type Replies = Vec<Result<ScriptReply, CallError>>;
@@ -28,7 +31,9 @@ type Replies = Vec<Result<ScriptReply, CallError>>;
 #[derive(Debug)]
 pub(super) struct RedisSession {
     pub(super) connection: Connection,
-    /// The first acquire also reads the eviction policy, so that this costs no round trip.
+    /// The key in which all processes record since when the server has been unchanged.
+    server_record: String,
+    pub(super) forecast: WinForecast,
     has_read_policy: bool,
     strict: strict::StrictMode,
     volunteer: volunteer::Volunteer,
@@ -75,9 +80,11 @@ impl Session for RedisSession {
 }
 
 impl RedisSession {
-    pub(super) fn new(connection: Connection) -> Self {
+    pub(super) fn new(connection: Connection, lease_prefix: Option<&str>) -> Self {
         Self {
             connection,
+            server_record: keys::server_record(lease_prefix),
+            forecast: WinForecast::default(),
             has_read_policy: false,
             strict: strict::StrictMode::default(),
             volunteer: volunteer::Volunteer::default(),
@@ -107,6 +114,8 @@ impl RedisSession {
             .any(|(operation, result)| suggests_replaced_primary(operation, result));
         // A missing proof is no reason to reconnect, which needs a Sentinel too.
         let results = self.require_primary(batch, results, began_at, &mut route, deadline);
+        let results = self.require_same_address(batch, results, &mut route, deadline);
+        self.record_sighting(batch, &results, &mut route, deadline);
         if suspects_failover {
             // The next call reconnects, which checks whether the server is still the primary.
             self.connection.disconnect();
@@ -122,46 +131,59 @@ impl RedisSession {
         replica_wait: Option<&Cmd>,
         deadline: &Deadline,
     ) -> (Replies, Option<Reply>, CallRoute) {
-        let Some(first) = batch.first() else { return (Vec::new(), None, CallRoute::default()) };
-        // The session's first acquire also reads the eviction policy, to warn if Redis may evict the lease.
-        let first_acquire = if self.has_read_policy { None } else { batch.iter().position(is_acquire) };
-
-        // A request uses the keys of one hash slot, so the first lease stands for all. Allowing any order lets every
-        // script be sent as its digest: one that the server does not know is repeated after the others.
-        let mut request = Request::about(first.group.lease()).in_any_order();
-        if batch.iter().any(is_acquire) {
-            // A late attempt could win a lease that nobody uses. A shard's release in the same batch is discarded too, but
-            // it is repeated, and its lease expires anyway.
-            request = request.discard_if_abandoned();
+        if batch.is_empty() {
+            return (Vec::new(), None, CallRoute::default());
         }
-        for (position, operation) in batch.iter().enumerate() {
-            let mut call = if first_acquire == Some(position) {
-                first_acquire_command(operation)
-            } else {
-                command(operation)
-            };
-            let notes_loss = is_acquire(operation)
-                || operation.offer().is_some()
-                || matches!(operation.script, LeaseScript::Restore { .. } | LeaseScript::RaiseFloor { .. });
-            if notes_loss && self.connection.is_ephemeral() {
-                call.arg("ephemeral");
-            }
-            request.add(&call);
-        }
+        let request = self.request(batch, first_ages(batch)).then_asking(self.question_after(batch));
         let sent_at = Instant::now();
-        let Response { mut replies, wait, route, .. } =
+        let Response { replies, mut wait, change, mut route, .. } =
             self.connection.call_and_wait(&request, replica_wait, deadline);
         if replies.iter().any(Result::is_ok) {
             self.volunteer.note_call(sent_at.elapsed());
         }
 
-        if let Some(position) = first_acquire
-            && let Ok(reply) = &mut replies[position]
+        let mut replies = self.read_exchange(batch, replies, deadline);
+        let change = self.check_wins(batch, &mut replies, change, &mut route, deadline);
+        if let Some(later_wait) =
+            self.repeat_undated(batch, &mut replies, change, replica_wait, &mut route, deadline)
         {
-            self.has_read_policy = true;
-            // A server that evicts keys wraps this reply with its policy, and `read_replies` needs the bare reply.
-            unwrap_and_warn_of_eviction(first.group.name(), reply);
+            // It covers the earlier scripts too, since they went over the same socket.
+            wait = wait.filter(Result::is_err).or(Some(later_wait));
         }
+        self.note_attempts(batch, &replies, &route);
+        (replies, wait, route)
+    }
+
+    /// The calls of a batch's scripts. It must not be empty.
+    fn request(&self, batch: &[LeaseOperation], ages: ClaimedAges) -> Request {
+        // A request uses the keys of one hash slot, so the first lease stands for all. Allowing any order lets every
+        // script be sent as its digest: one that the server does not know is repeated after the others.
+        let mut request = Request::about(batch[0].group.lease()).in_any_order();
+        if batch.iter().any(is_acquire) {
+            // A late attempt could win a lease that nobody uses. A shard's release in the same batch is discarded too, but
+            // it is repeated, and its lease expires anyway.
+            request = request.discard_if_abandoned();
+        }
+        for operation in batch {
+            let mut call = command(operation);
+            if may_note_loss(operation) && self.connection.is_ephemeral() {
+                call.arg("ephemeral");
+            }
+            match takes_claim(operation) {
+                true => request.add_with_claim(&mut call, ages),
+                false => request.add(&call),
+            }
+        }
+        request
+    }
+
+    /// Parses the replies to a batch, and first answers any request for a volunteer that they carry.
+    fn read_exchange(
+        &mut self,
+        batch: &[LeaseOperation],
+        mut replies: Vec<Reply>,
+        deadline: &Deadline,
+    ) -> Replies {
         for (operation, reply) in batch.iter().zip(&mut replies) {
             if is_acquire(operation)
                 && let Ok(reply) = reply
@@ -169,7 +191,7 @@ impl RedisSession {
                 self.volunteer.unwrap_and_answer(operation, reply, &self.connection, deadline);
             }
         }
-        (self.read_replies(batch, replies), wait, route)
+        self.read_replies(batch, replies)
     }
 
     /// Parses one reply for each operation. An invalid reply fails its operation and all later ones, and closes the
@@ -220,6 +242,10 @@ impl RedisSession {
         let request = Request::one(announcement.group.lease(), &command(announcement));
         self.connection.call_again(route, &request, deadline);
     }
+}
+
+fn is_win(reply: &ScriptReply) -> bool {
+    matches!(reply.answer, Answer::Won { .. })
 }
 
 fn is_acquire(operation: &LeaseOperation) -> bool {

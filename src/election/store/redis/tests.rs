@@ -66,7 +66,7 @@ fn after_a_lost_lease_or_an_unexpected_reply_the_next_operation_connects_again()
             peer.send(VACANT);
             peer.wait_for_close();
         });
-        let store = RedisStore::open(&url).expect("a good URL");
+        let store = RedisStore::open(&format!("{url}?ephemeral=true")).expect("a good URL");
         let mut session = store.open().expect("descriptors");
         if let Err(error) = execute(&mut session, action) {
             assert_says(&error, Outcome::Unknown, ErrorClass::Transient, &["an unexpected reply"]);

@@ -74,7 +74,7 @@ const BUGS: [Bug; 14] = [
     Bug {
         does: "renew and release without a check of the token",
         before: "",
-        after: "if (#ARGV == 3 or #ARGV == 4) and fields.token then fields.token = ARGV[2] end",
+        after: "if (#ARGV == 4 or #ARGV == 5) and fields.token then fields.token = ARGV[2] end",
         noticed_by: || on_redis(an_instance_wins_its_own_lease_again_with_a_new_token),
     },
     Bug {
@@ -145,7 +145,7 @@ const BUGS: [Bug; 14] = [
     },
     Bug {
         does: "do not record when a renewed lease expires",
-        before: "if arg[1] == 'HSET' and arg[3] == 'until' and #ARGV == 5 then return 0 end",
+        before: "if arg[1] == 'HSET' and arg[3] == 'until' and #ARGV == 6 then return 0 end",
         after: "",
         noticed_by: strict::a_renewal_records_when_the_lease_expires,
     },

@@ -224,6 +224,8 @@ fn a_renewal_confirms_a_new_data_set_and_the_next_term_waits_from_then() {
 
     expect_answer(a.release(token), Answer::Released);
     assert!(a.park() > TTL / 2);
+    // Only that attempt has asked the server who it is. This one records the answer.
+    a.park();
     a.end(&server);
     a.win();
 }

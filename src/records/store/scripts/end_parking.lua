@@ -1,13 +1,14 @@
 -- Ends the wait for a lease that Redis may have lost, because an operator knows that no earlier leader is working.
 -- The election's includes/loss.lua describes the fields. All others stay, such as the token and the checkpoint.
 -- KEYS: lease, term.
+-- ARGV: the server's id, unless it hides that.
 -- Returns 1, or 0 if the lease is held or was not parked.
 --#include "../../../lua/time.lua"
 --#include "../../../election/store/redis/scripts/includes/check_write.lua"
---#include "../../../election/store/redis/scripts/includes/new_server.lua"
 --#include "../../../election/store/redis/scripts/includes/term_key.lua"
 
 local lease, term_key = unpack(KEYS)
+local server = ARGV[1]
 
 -- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
@@ -24,9 +25,10 @@ if not has_vanished and not may_lack_term then return 0 end
 local ends_at = has_vanished and digits(now) or last['until']
 -- Nobody is to wait for a running job either.
 if ends_at then redis.call('HSET', term_key, 'until', ends_at, 'waited', ends_at) end
--- Without these two fields, the next attempt would find a missing record or another server, and park the lease again.
+-- Otherwise the next attempt would find a missing record or another server, and park the lease again.
 redis.call('HSET', term_key, 'lost_at', '0')
-record_server(term_key)
+redis.call('HDEL', term_key, 'created')
+if server then redis.call('HSET', term_key, 'server', server) end
 
 -- Without the permission to publish, the instances notice it with their next attempt. They would ignore the token 0.
 redis.pcall('PUBLISH', lease .. ':wake', last.token or '1')

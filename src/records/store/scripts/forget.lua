@@ -18,7 +18,7 @@ local refused = check_write(term_key)
 if refused then return refused end
 if is_held() or membership and redis.call('PTTL', membership) ~= -2 then return 0 end
 
-local names = {'token', 'floor', 'until', 'ttl', 'server', 'won_on', 'lost_at', 'longest', 'counted'}
+local names = {'token', 'floor', 'until', 'ttl', 'server', 'won_on', 'lost_at', 'created', 'longest', 'counted'}
 local values = redis.call('HMGET', term_key, unpack(names))
 local function keep()
   for at, name in ipairs(names) do

@@ -2,14 +2,12 @@
 -- KEYS: lease and term of each group.
 -- ARGV: whether to refuse a replica (1 or 0), then the fields.
 -- Returns the time, and for each group its holder, the ms for which the lease lasts or is parked, the
--- names and values of the fields that it has, and what `describe_changed_server` returns for a free lease.
+-- names and values of the fields that it has, and for a free lease the id of the server that has recorded them.
 --#include "../../../lua/time.lua"
 --#include "../../../election/store/redis/scripts/includes/check_write.lua"
 --#include "../../../election/store/redis/scripts/includes/unconfirmed.lua"
 --#include "../../../election/store/redis/scripts/includes/held.lua"
---#include "../../../election/store/redis/scripts/includes/new_server.lua"
 --#include "../../../election/store/redis/scripts/includes/parked.lua"
---#include "../../../election/store/redis/scripts/includes/server_info.lua"
 --#include "../../../election/store/redis/scripts/includes/terms.lua"
 
 local refuses_replica, fields = ARGV[1] == '1', {unpack(ARGV, 2)}
@@ -24,24 +22,6 @@ local function hide_win(values, token, parked_holder)
       values[at] = false
     end
   end
-end
-
--- The server's id and age. It is asked at most once.
-local server
-
--- If the term key was written on another server, returns this one's uptime (s), and 1 if it may have been promoted
--- since its start or else 0. Otherwise returns false.
-local function describe_changed_server(term_key)
-  local recorded = redis.call('HMGET', term_key, 'server')[1]
-  if not recorded then return false end
-
-  if not server then
-    local id, age = identify_server()
-    local uptime = id and tonumber(info_field(read_info('server'), 'uptime_in_seconds'))
-    server = {id = id, description = {uptime or 0, age == 0 and 1 or 0}}
-  end
-  if not server.id or server.id == recorded then return false end
-  return server.description
 end
 
 -- Returns one group's part of the reply.
@@ -67,7 +47,8 @@ local function read_group(lease, term_key)
   end
   local is_free = is_reader and not holder
   local parked_for = is_free and read_time_parked(term_key)
-  return {holder, parked_for or redis.call('PTTL', lease), found, is_free and describe_changed_server(term_key)}
+  local server = is_free and redis.call('HMGET', term_key, 'server')[1]
+  return {holder, parked_for or redis.call('PTTL', lease), found, server}
 end
 
 local groups = {}

@@ -220,6 +220,8 @@ mod tests {
                 run_id: None,
                 replicas: None,
                 is_failing_over: false,
+                tools: 0,
+                peers: None,
             };
             choice.record(0, PollResult::Named { vote, is_same_connection: false }, at(0));
             let mut search = PrimarySearch { is_first: true, ..PrimarySearch::new(at(0)) };

@@ -84,7 +84,7 @@ impl<C> PrimaryChoice<C> {
         self.outage = Outage::default();
     }
 
-    /// `None` if the URL has several addresses. Those are second opinions to each other.
+    /// `None` if several Sentinels are known. Those are second opinions to each other.
     fn only_vote(&self) -> Option<&Vote> {
         self.votes.of(0).filter(|_| self.votes.sentinel_count() == 1)
     }
@@ -103,6 +103,8 @@ mod tests {
             run_id: None,
             replicas: None,
             is_failing_over: false,
+            tools: 0,
+            peers: None,
         };
         let named = |port| PollResult::Named { vote: vote(port), is_same_connection: true };
         let now = Instant::from_millis(0);

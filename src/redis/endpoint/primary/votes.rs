@@ -23,8 +23,21 @@ pub(in crate::redis) struct Vote {
     pub(in crate::redis) run_id: Option<String>,
     /// How many replicas it lists, whether or not they are up. `None` if the ACL hides that.
     pub(in crate::redis) replicas: Option<u32>,
+    /// How many of those are known to be tools, such as a backup.
+    pub(in crate::redis) tools: u32,
     /// Whether this Sentinel has begun to replace the server. The others do not know of that.
     pub(in crate::redis) is_failing_over: bool,
+    /// `None` if the ACL hides them.
+    pub(in crate::redis) peers: Option<PeerCount>,
+}
+
+/// What one Sentinel says about the others.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::redis) struct PeerCount {
+    /// How many it lists, whether or not they are up.
+    pub(in crate::redis) listed: usize,
+    /// How many Sentinels must agree that the primary is down. It stays when the list is reset.
+    pub(in crate::redis) quorum: usize,
 }
 
 /// How one poll of a Sentinel has ended.
@@ -88,6 +101,11 @@ struct VoteMove {
 }
 
 impl Vote {
+    /// Whether this is the only Sentinel, and needs no other for a failover.
+    pub(in crate::redis) fn decides_alone(&self) -> bool {
+        self.peers == Some(PeerCount { listed: 0, quorum: 1 })
+    }
+
     /// Whether a Sentinel announces a failover by this vote, after it has cast the `old` one.
     pub(super) fn is_failover_from(&self, old: &Self, is_same_connection: bool) -> bool {
         is_same_connection && old.server != self.server && old.epoch <= self.epoch
@@ -109,6 +127,20 @@ impl PrimaryCandidate {
 impl Votes {
     pub(in crate::redis) fn new(sentinels: usize) -> Self {
         Self { voters: vec![Voter::default(); sentinels], has_chosen: false }
+    }
+
+    /// Adds a Sentinel, with the next number.
+    pub(super) fn add(&mut self) {
+        self.voters.push(Voter::default());
+    }
+
+    pub(super) fn swap(&mut self, one: usize, other: usize) {
+        self.voters.swap(one, other);
+    }
+
+    /// Removes a Sentinel. The numbers of later ones fall by one.
+    pub(super) fn remove(&mut self, sentinel: usize) {
+        self.voters.remove(sentinel);
     }
 
     pub(super) fn record(&mut self, sentinel: usize, result: PollResult, now: Instant) {
@@ -391,6 +423,8 @@ mod tests {
                 run_id: None,
                 replicas: None,
                 is_failing_over: false,
+                tools: 0,
+                peers: None,
             },
             is_same_connection: false,
         };
@@ -418,6 +452,8 @@ mod tests {
             let vote = Vote {
                 replicas: None,
                 is_failing_over: false,
+                tools: 0,
+                peers: None,
                 server: Address::Tcp { host: "redis".to_owned(), port },
                 epoch: port.into(),
                 run_id: None,

@@ -30,7 +30,6 @@ const END_SEARCH: Script = script!("fetch/end_search");
 const READ_CLAIMED: Script = script!("fetch/read_claimed");
 const COUNT_DELIVERY: Script = script!("fetch/count_delivery");
 const HEARTBEAT: Script = script!("fetch/heartbeat");
-const SERVER_ID: Script = script!("fetch/server_id");
 const RETURN_ENTRIES: Script = script!("fetch/return_entries");
 
 /// The most entries that one call of this module may name.
@@ -199,12 +198,6 @@ impl PendingStore<'_> {
         let values = list(reply).filter(|values| values.len() == count).ok_or_else(malformed)?;
         let holdings: Option<_> = values.iter().map(Holding::parse).collect();
         Ok(WithCancelled { reply: holdings.ok_or_else(malformed)?, cancelled })
-    }
-
-    /// An id that changes when the stream's server restarts or is promoted, if the user may ask for it.
-    pub(crate) fn server_id(&mut self) -> Result<Option<String>, CallError> {
-        let stream = &self.session.keys.stream;
-        self.session.query(stream, &SERVER_ID.eval(&[stream]))
     }
 
     /// Claims entries that are idle, were handed back, or wait for an instance that knows one of these tasks. It does not

@@ -6,7 +6,7 @@
 use std::sync::Mutex;
 
 use crate::base::{Instant, locked};
-use crate::redis::{CallError, ErrorClass, ErrorCode, Generation, Outcome};
+use crate::redis::{CallError, ErrorClass, ErrorCode, Generation, Outcome, ServerId};
 use crate::runner::store::{BoundedConnection, QueueStore};
 
 /// Which server has a queue, and since when.
@@ -15,7 +15,7 @@ pub(crate) struct KnownServer(Mutex<Option<ServerSighting>>);
 
 struct ServerSighting {
     /// `None` if the server does not tell it. Then each generation may have another server.
-    id: Option<String>,
+    id: Option<ServerId>,
     /// The generation in which the server last answered.
     generation: Generation,
     /// When this server first answered.
@@ -34,7 +34,7 @@ impl KnownServer {
         store: &QueueStore,
         connection: &mut BoundedConnection,
     ) -> Result<Instant, CallError> {
-        let id = match store.session(connection).pending().server_id() {
+        let id = match store.session(connection).server_id() {
             Err(error) if is_lasting(&error) => None,
             answer => answer?,
         };

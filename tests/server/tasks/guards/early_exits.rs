@@ -12,7 +12,8 @@ const HIGHER_RANK: &str = "6553509223372036854775809";
 impl ScriptFixture {
     /// Calls a script of the election on the keys `lease` and `term`.
     fn call_on_lease(&self, script: &str, arguments: &str) -> String {
-        show(&self.eval(&format!("election/store/redis/scripts/{script}"), "lease term", arguments))
+        let arguments = format!("{arguments}, 'server none 0 0'");
+        show(&self.eval(&format!("election/store/redis/scripts/{script}"), "lease term", &arguments))
     }
 
     /// Starts over with a term of the instance `me`, which has the token 5.

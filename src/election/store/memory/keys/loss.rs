@@ -7,6 +7,7 @@ use crate::base::millis;
 use crate::election::model::{
     Answer, HIGHEST_FLOOR, HeldLease, LeaseOperation, PARKED_PREFIX, Progress, ScriptReply, Strictness,
 };
+use crate::election::store::loss::undated;
 use crate::lua::constants::LONGEST_TAKE_BACK_MS;
 use crate::redis::CallError;
 
@@ -19,62 +20,88 @@ pub(super) struct Restore<'a> {
 }
 
 impl GroupKeys {
-    /// Records that the term key is on another server than before, if it is.
+    /// Records that the term key is on another server than before, if it is and the claim says since when.
     pub(super) fn note_new_server(&mut self, server: ServerState<'_>) {
-        if self.server.as_ref().is_some_and(|recorded| recorded != server.id) {
-            self.record_new_server(server);
+        if let Some(ages) = server.claim.ages.filter(|_| self.has_moved(server)) {
+            self.record_server(server);
+            self.lost_at = self.lost_at.max(server.now.checked_sub(ages.id));
         }
     }
 
-    fn record_new_server(&mut self, server: ServerState<'_>) {
-        self.server = Some(server.id.clone());
-        self.lost_at = self.lost_at.max(server.now.checked_sub(server.age));
+    pub(super) fn has_moved(&self, server: ServerState<'_>) -> bool {
+        self.server.is_some() && server.claim.id.is_some() && self.server != server.claim.id
     }
 
-    /// Records each new sign that the term key may have lost a term.
-    pub(super) fn note_loss(&mut self, seen_token: u64, known_ttl: Duration, server: ServerState<'_>) {
+    pub(super) fn record_server(&mut self, server: ServerState<'_>) {
+        self.server = server.claim.id.clone().or(self.server.take());
+    }
+
+    /// Records each new sign that the term key may have lost a term. Fails if that needs the ages which the claim lacks.
+    pub(super) fn note_loss(
+        &mut self,
+        seen_token: u64,
+        known_ttl: Duration,
+        server: ServerState<'_>,
+    ) -> Result<(), CallError> {
+        let ServerState { now, claim, .. } = server;
         let has_token = self.term.as_ref().is_some_and(|term| term.token > 0);
         let is_missing = !has_token && self.server.is_none() && self.lost_at.is_none();
-        let has_seen_later_term = seen_token > self.highest_token() && seen_token <= HIGHEST_FLOOR;
-        if is_missing {
-            self.record_new_server(server);
-        } else {
-            self.note_new_server(server);
-        }
-        if has_seen_later_term {
-            self.floor = Some(seen_token);
-            self.server = Some(server.id.clone());
-        }
-        if has_seen_later_term || (is_missing && server.has_dropped_keys) {
-            self.lost_at = Some(server.now);
-        }
+        let lacks_seen_term = seen_token > self.highest_token() && seen_token <= HIGHEST_FLOOR;
+        let longest_ttl = self.term.as_ref().map_or(known_ttl, |term| term.ttl.max(known_ttl));
+        let recent = self.created.clone().filter(|(at, _)| now < *at + longest_ttl);
+        let misdated_at = recent.as_ref().filter(|(_, losses)| *losses != claim.losses).map(|(at, _)| *at);
 
-        let Some(lost_at) = self.lost_at else { return };
-        // It is in the future if the clock was set back.
-        self.lost_at = Some(lost_at.min(server.now));
-        if is_missing || has_seen_later_term {
-            // Instances with a shorter ttl have to wait as long as this one.
-            let term = self.term.get_or_insert_default();
-            term.ttl = term.ttl.max(known_ttl);
+        let mut created = recent.filter(|_| misdated_at.is_none());
+        match claim.ages {
+            _ if lacks_seen_term => {
+                self.floor = Some(seen_token);
+                self.lost_at = Some(now);
+            }
+            None if is_missing || self.has_moved(server) || misdated_at.is_some() => return Err(undated()),
+            Some(ages) if is_missing => {
+                self.lost_at = now.checked_sub(ages.keys);
+                created = self.lost_at.map(|_| (now, claim.losses.clone()));
+            }
+            _ => self.note_new_server(server),
         }
+        self.created = created;
+        // It is in the future if the clock was set back.
+        self.lost_at = self.lost_at.max(misdated_at).map(|lost_at| lost_at.min(now));
+
+        if is_missing || lacks_seen_term {
+            self.record_server(server);
+            if self.lost_at.is_some() {
+                // Instances with a shorter ttl have to wait as long as this one.
+                self.term.get_or_insert_default().ttl = longest_ttl;
+            }
+        }
+        Ok(())
     }
 
     /// Puts back the progress that a former leader knows, if the record is that of its term or may have lost that term.
-    pub(super) fn take_offer(&mut self, operation: &LeaseOperation, server: ServerState<'_>) {
-        let Some(offer) = operation.offer() else { return };
+    pub(super) fn take_offer(
+        &mut self,
+        operation: &LeaseOperation,
+        server: ServerState<'_>,
+    ) -> Result<(), CallError> {
+        let Some(offer) = operation.offer() else { return Ok(()) };
         match &self.term {
             // A record without a holder was forgotten. One with a marked holder has only skipped to this token.
             Some(term) if term.token == offer.token && !term.holder.as_str().starts_with(PARKED_PREFIX) => {
                 if term.holder != operation.id {
-                    return;
+                    return Ok(());
                 }
             }
-            Some(term) if term.token > offer.token => return,
+            Some(term) if term.token > offer.token => return Ok(()),
             // On a server whose clock is behind, a later term can have a smaller token.
-            _ if self.won_on.as_ref() == Some(server.id) => return,
-            _ => self.note_loss(offer.token, operation.known_ttl(), server),
+            _ if self.won_on.is_some() && self.won_on == server.claim.id => {
+                // Only a claim with ages comes from a fresh sighting.
+                return if server.claim.ages.is_some() { Ok(()) } else { Err(undated()) };
+            }
+            _ => self.note_loss(offer.token, operation.known_ttl(), server)?,
         }
         self.write_progress(offer, None);
+        Ok(())
     }
 
     /// Parks an expired lease for a moment if the caller comes out of an outage, so that a running job can take it back.
@@ -150,7 +177,7 @@ impl GroupKeys {
         if self.is_held_by_another(request) && !prevails {
             return Ok(self.look(server.now).into());
         }
-        self.note_loss(token, request.known_ttl, server);
+        self.note_loss(token, request.known_ttl, server)?;
         if !self.may_restore(request, restore.has_lapsed, server.now) {
             return Ok(self.look(server.now).into());
         }
@@ -165,7 +192,7 @@ impl GroupKeys {
             }
             None => self.begin_term(request, token, server),
         }
-        self.server = Some(server.id.clone());
+        self.record_server(server);
         self.lease = Some(Lease { holder: request.caller.id.clone(), expires });
         self.write_progress(restore.progress, Some(token));
 
@@ -173,8 +200,8 @@ impl GroupKeys {
             self.taken_back = Some(token);
             // A later leader's lease may still be valid, and may have a longer ttl.
             self.term.get_or_insert_default().ttl = recorded_ttl.max(request.ttl);
-        } else if self.lost_at.map(millis) == restore.ends_parking {
-            self.lost_at = None;
+        } else if self.lost_at.is_some() && self.lost_at.map(millis) == restore.ends_parking {
+            (self.lost_at, self.created) = (None, None);
         }
         let parked_at = self.parked_at(request.strict);
         Ok(replicas.reply(

@@ -1,4 +1,4 @@
--- Returns the server's INFO, or an empty string without the right to it. A cluster redirects a script, but not INFO.
+-- Returns the server's INFO, or nil if it refuses that here. A cluster redirects a script, but not INFO.
 -- It adds `lacks_good_replicas:1` if min-replicas-to-write makes the server refuse writes.
 -- KEYS: any key of that server.
 --#include "includes/replicas.lua"
@@ -6,7 +6,7 @@
 local key = KEYS[1]
 
 local info = redis.pcall('INFO')
-if type(info) ~= 'string' then return '' end
+if type(info) ~= 'string' then return end
 
 -- INFO has this number only while that setting is in force, and does not say how many it asks for. So a write that changes
 -- nothing is tried, which not every user may do.

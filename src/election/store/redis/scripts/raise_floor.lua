@@ -1,15 +1,16 @@
 -- Makes the group's next token larger than the floor, and asks a leader with a smaller token to resign.
 -- KEYS: lease, term.
--- ARGV: the floor, and the word 'ephemeral' if a missing record is a new group.
+-- ARGV: the floor; the word 'ephemeral' if a missing record is a new group; the claim of includes/claim.lua.
 -- Returns 'recorded'.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
+--#include "includes/claim.lua"
 --#include "includes/held.lua"
---#include "includes/new_server.lua"
 --#include "includes/skip_tokens.lua"
 
 local lease, term_key = unpack(KEYS)
-local floor, is_ephemeral = unpack(ARGV)
+local floor, is_ephemeral = unpack(ARGV, 1, #ARGV - 1)
+local server = claimed_id(ARGV[#ARGV])
 
 local refused = check_write(term_key)
 if refused then return refused end
@@ -22,7 +23,7 @@ if (tonumber(recorded) or 0) > tonumber(floor) then floor = recorded end
 -- The floor's term may still lead, and `note_loss` could no longer tell that the record lacks it.
 if not token and not is_ephemeral then
   redis.call('HSET', term_key, 'lost_at', digits(server_millis()))
-  record_server(term_key)
+  if server then redis.call('HSET', term_key, 'server', server) end
 end
 
 if token and holder and holder == last_holder and not is_parked(holder) then

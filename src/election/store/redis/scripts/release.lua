@@ -1,13 +1,13 @@
 -- Deletes the lease, if this id holds it with this token, or ends the wait for it if it has vanished or expired.
 -- Then wakes the successor, or else all followers.
 -- KEYS: lease, term.
--- ARGV: id, token, whether to notify the followers (1 or 0), why the term has ended.
+-- ARGV: id, token, whether to notify the followers (1 or 0), why the term has ended, the claim of includes/claim.lua.
 -- Returns 'handed' if it has woken a successor; 'released', and any error of PUBLISH; 'vacant'; or what
 -- includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
+--#include "includes/claim.lua"
 --#include "includes/held.lua"
---#include "includes/new_server.lua"
 --#include "includes/skip_tokens.lua"
 --#include "includes/term_ended.lua"
 --#include "includes/wake.lua"
@@ -15,7 +15,7 @@
 --#include "includes/term_key.lua"
 
 local lease, term_key = unpack(KEYS)
-local id, token, notify, reason = unpack(ARGV)
+local id, token, notify, reason, claim = unpack(ARGV)
 
 -- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
@@ -36,7 +36,11 @@ if expiry > 0 then redis.call('HSET', term_key, 'until', '0') end
 if not holder and expiry == 0 then return {'vacant'} end
 redis.call('DEL', lease)
 -- After an outage, monitors need a date from which to expect the instances back.
-if not holder then note_new_server(term_key, term.server, term.lost_at, server_millis()) end
+if not holder and is_other_server(claim, term.server) then
+  local _, id_age = claimed_past(claim)
+  local lost_at = id_age and math.max(tonumber(term.lost_at) or 0, server_millis() - id_age)
+  if lost_at then redis.call('HSET', term_key, 'server', claimed_id(claim), 'lost_at', digits(lost_at)) end
+end
 
 -- The lease is free. A damaged record must not fail the release.
 pcall(record_end, term_key, token, term.since, reason, not holder and expiry * 1000)

@@ -1,17 +1,17 @@
 -- Sets the lease's expiry again, if this id holds the lease with this token. Never creates a lease.
 -- KEYS: lease, term.
 -- ARGV: id, token, ttl (ms); in strict mode also the longest ttl (ms) and the number of replicas. One further
--- argument must have no effect, since verify_checkpoint.lua needs it.
--- Returns 'renewed' or 'resign', the time that was left (ms), and what `describe_data_set` returns or else any `lost_at`;
--- 'vacant'; or what includes/held.lua returns.
+-- argument must have no effect, since verify_checkpoint.lua needs it. The last is the claim of includes/claim.lua.
+-- Returns 'renewed' or 'resign', the time that was left (ms), and what `describe_data_set` returns or else any `lost_at`,
+-- which is 0 if a restore has yet to record it; 'vacant'; or what includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
+--#include "includes/claim.lua"
 --#include "includes/held.lua"
---#include "includes/new_server.lua"
 --#include "includes/quorum.lua"
 
 local lease, term_key = unpack(KEYS)
-local id, token, ttl, longest, replicas = unpack(ARGV)
+local id, token, ttl, longest, replicas = unpack(ARGV, 1, #ARGV - 1)
 
 -- This only tests that the server accepts writes, which a replica does not.
 local refused = check_write(term_key)
@@ -34,7 +34,7 @@ local now = server_millis()
 redis.call('PEXPIRE', lease, ttl)
 redis.call('HSET', term_key, 'until', digits(now + ttl))
 -- The leader can end the wait after a failover, unless somebody knows of a later term.
-lost_at = note_new_server(term_key, server, lost_at, now)
+lost_at = is_other_server(ARGV[#ARGV], server) and 0 or tonumber(lost_at)
 if (tonumber(floor) or 0) > tonumber(token) then lost_at = nil end
 
 -- A failover can keep a strict win and lose its confirmation.

@@ -3,9 +3,11 @@
 -- KEYS: lease, term.
 -- ARGV: whether the caller's deadline has ever lapsed (1 or 0); the field `lost_at` of a parking to end, or ''; the three
 -- fields of includes/progress.lua; the fields of a caller, which includes/follow.lua describes. Its floor is its term's token.
--- Returns 'renewed', 0, and what `describe_data_set` returns or else any `lost_at`; 'vacant'; or what includes/held.lua returns.
+-- Returns 'renewed', 0, and what `describe_data_set` returns or else any `lost_at`; 'vacant'; 'undated'; or what
+-- includes/held.lua returns.
 --#include "../../../../lua/time.lua"
 --#include "includes/check_write.lua"
+--#include "includes/claim.lua"
 --#include "includes/follow.lua"
 --#include "includes/held.lua"
 --#include "includes/loss.lua"
@@ -16,7 +18,7 @@
 local lease, term_key = unpack(KEYS)
 local has_lapsed = ARGV[1] == '1'
 local parking, saved, checkpoint, period = unpack(ARGV, 2)
-local caller = new_caller(unpack(ARGV, 6))
+local caller = new_caller(ARGV[#ARGV], unpack(ARGV, 6, #ARGV - 1))
 local token = digits(caller.floor)
 
 -- Whether this holder has only taken the lease back for an earlier term, while the caller's own lease is valid.
@@ -46,7 +48,9 @@ local holder = redis.call('GET', lease)
 local is_replacing = holder and holder ~= caller.id
 if is_replacing and not prevails_over(holder) then return held(lease, term_key, holder) end
 
-note_loss(term_key, caller)
+refused = note_loss(term_key, caller)
+if refused then return refused end
+
 local last = read_last_term(term_key)
 local now_us = server_micros()
 local now = math.floor(now_us / 1000)
@@ -69,7 +73,9 @@ else
 end
 write_progress(term_key, token, saved, checkpoint, period)
 redis.call('SET', lease, caller.id, 'PX', caller.ttl)
-record_lease(term_key, caller, now)
+redis.call('HSET', term_key, 'until', digits(now + caller.ttl))
+local server = claimed_id(caller.claim)
+if server then redis.call('HSET', term_key, 'server', server) end
 
 local lost_at = last.lost_at
 if lost_at or last.token ~= token then redis.call('HSET', term_key, 'last_loss', digits(now)) end
@@ -77,7 +83,7 @@ if has_lapsed then
   -- A later leader's lease may still be valid, and may have a longer ttl.
   redis.call('HSET', term_key, 'taken_back', token, 'ttl', digits(math.max(caller.ttl, tonumber(last.ttl) or 0)))
 elseif lost_at == parking then
-  redis.call('HDEL', term_key, 'lost_at')
+  redis.call('HDEL', term_key, 'lost_at', 'created')
   lost_at = false
 end
 return {'renewed', 0, describe_data_set(data_set) or tonumber(lost_at)}

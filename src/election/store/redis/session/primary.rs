@@ -54,7 +54,13 @@ impl RedisSession {
         let proof = match self.connection.ask_sentinels(since, &deadline.share(2)) {
             SentinelProof::NotNeeded => return results,
             SentinelProof::NamedAt(at) => Ok(at),
-            SentinelProof::Missing { replicas } => {
+            SentinelProof::Missing(listed) => {
+                let is_asked = listed.may_be_fewer()
+                    && self.connection.check_claim(route, batch[0].group.lease(), deadline).is_ok();
+                let replicas = listed.needed(self.connection.followers().filter(|_| is_asked));
+                if replicas == 0 {
+                    return results;
+                }
                 let ttl = batch.iter().map(|operation| operation.ttl).max().unwrap_or_default();
                 let acknowledged = self.wait_again(batch, ReplicaWait::new(replicas, ttl), route, deadline);
                 judge_replicas(&batch[0].group, replicas, acknowledged).map(|()| now).or_else(|error| {

@@ -6,7 +6,7 @@
 
 use redis::{Value, cmd};
 
-use super::{RedisSession, Replies};
+use super::{RedisSession, Replies, is_win};
 use crate::base::{Instant, log};
 use crate::election::model::{Answer, DataSetId, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
 use crate::election::store::evaluation::{Evaluation, ReplicaWait};
@@ -155,10 +155,6 @@ fn check_no_full_sync(data_set: &DataSetId, stats: Option<Value>) -> Result<(), 
         None => "the server could not be asked whether a replica began a full sync meanwhile",
     };
     Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, cause))
-}
-
-fn is_win(reply: &ScriptReply) -> bool {
-    matches!(reply.answer, Answer::Won { .. })
 }
 
 /// Whether this is a win that needs replicas, and enough of them have acknowledged it.

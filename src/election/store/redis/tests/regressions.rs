@@ -25,7 +25,7 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
         seen_ttl: Duration::ZERO,
         late_after: None,
     });
-    let bytes = command(&acquire).arg("ephemeral").get_packed_command();
+    let bytes = command(&acquire).arg("ephemeral").arg("id ").get_packed_command();
     let send = |bytes: &[u8]| {
         let mut stream = TcpStream::connect(server.address()).expect("the server listens");
         stream.set_read_timeout(Some(CAP)).expect("a timeout");
@@ -46,7 +46,7 @@ fn a_request_that_is_cut_after_any_byte_has_no_effect_and_a_complete_one_sets_th
     let token = admin.command(&["HGET", term, "token"]).text().parse().expect("a token is a number");
     // A renewal that is cut does not change the expiry.
     assert_eq!(admin.command(&["PEXPIRE", lease, "7200000"]), Reply::Int(1));
-    let bytes = command(&operation(Action::Renew { token })).get_packed_command();
+    let bytes = command(&operation(Action::Renew { token })).arg("id ").get_packed_command();
     for length in cuts(&bytes) {
         send(&bytes[..length]);
     }

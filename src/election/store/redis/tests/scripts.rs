@@ -205,6 +205,7 @@ fn in_strict_mode_a_reply_names_the_data_set() {
             answer,
             data_set: data_set.clone(),
             counted: None,
+            is_new_group: false,
         });
         assert_eq!(parsed, expected, "{action:?} {reply:?}");
     }
@@ -294,8 +295,7 @@ fn a_long_holder_is_shortened_but_the_longest_id_stays_complete() {
 #[test]
 fn whole_commands_stay_small() {
     for (action, limit) in [(ACQUIRES, 30_000), (RENEWS, 7100), (RELEASES, 13_500), (Action::Look, 2200)] {
-        let build = if matches!(action, Action::Acquire { .. }) { first_acquire_command } else { command };
-        let bytes = build(&operation(action)).get_packed_command().len();
+        let bytes = command(&operation(action)).get_packed_command().len();
         assert!(bytes <= limit, "{action:?} sends {bytes} bytes");
     }
 }

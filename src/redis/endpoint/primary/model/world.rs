@@ -133,7 +133,15 @@ impl Site {
         let sentinel = &self.sentinels[sentinel];
         let (server, epoch) = sentinel.answer();
         let run_id = (!sentinel.hides_epoch).then(|| self.sentinels_find[server].to_string());
-        Vote { server: address(server), epoch, run_id, replicas: None, is_failing_over: false }
+        Vote {
+            server: address(server),
+            epoch,
+            run_id,
+            replicas: None,
+            is_failing_over: false,
+            tools: 0,
+            peers: None,
+        }
     }
 }
 

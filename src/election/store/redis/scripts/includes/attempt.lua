@@ -1,9 +1,9 @@
 -- An attempt to win the *lease*: a key that expires, and whose value is the id of its *holder*, the leader. Each win begins a
 -- *term*, which the hash `term_key` records. `caller` is the instance that makes the attempt; follow.lua lists its fields.
 -- A *standby* is an instance that waits to lead.
+--#include "claim.lua"
 --#include "follow.lua"
 --#include "held.lua"
---#include "loss.lua"
 --#include "new_term.lua"
 --#include "parked.lua"
 --#include "quorum.lua"
@@ -87,6 +87,11 @@ local function acquire(lease, term_key, caller, holder)
   refusal = wait_if_parked(term_key, caller, term, data_set)
   if refusal then return refusal end
 
+  -- The lease may only look expired, on a server that has gone back to a snapshot behind a proxy. Withdrawing that win would
+  -- still cost the real leader its term and its checkpoint.
+  local has_expired = not holder and (tonumber(term.last['until']) or 0) > 0
+  if has_expired and not is_fresh(caller.claim) then return {'undated'} end
+
   -- If a standby with a better rank should get the free lease, the reply makes the caller try again soon.
   if not holder and give_way(lease, term_key, caller, term.last, term.now_ms) then return held_briefly() end
 
@@ -99,8 +104,10 @@ local function acquire(lease, term_key, caller, holder)
   if not has_won then return redis.error_reply('ERR another client took the lease during the script') end
 
   -- This comes last, so that a user who may not set the lease cannot park it.
-  local server, last = record_lease(term_key, caller, term.now_ms), term.last
-  if server and server ~= last.won_on then redis.call('HSET', term_key, 'won_on', server) end
+  redis.call('HSET', term_key, 'until', digits(term.now_ms + caller.ttl))
+  local server, last = claimed_id(caller.claim), term.last
+  if server and server ~= last.won_on then redis.call('HSET', term_key, 'server', server, 'won_on', server) end
   if last.lost_at or last.taken_back or last.waited then redis.call('HDEL', term_key, 'lost_at', 'taken_back', 'waited') end
-  return {'won', term.token, term.since, describe_data_set(data_set, true)}
+  -- The win of a new group also rests on the losses that the caller has claimed.
+  return {last.created and 'won_new' or 'won', term.token, term.since, describe_data_set(data_set, true)}
 end

@@ -10,6 +10,7 @@
 --   longest, replicas    the longest ttl (ms) and the number of replicas of strict mode, or else nil, sent as empty strings
 --   late_after (ms)      how long after the lease's expiry its attempt is late, or else nil, sent as an empty string
 --   is_ephemeral         whether a missing record is a new group, sent as the word 'ephemeral' or not at all
+--   claim                what it takes the server for, sent last; see claim.lua
 --
 -- `holder` is the lease's value: the leader's id.
 -- The hash `term_key` records the latest leader, and the *standbys*: the instances that wait to lead.
@@ -18,8 +19,8 @@
 --#include "standbys.lua"
 
 -- Returns the caller that a script's arguments describe.
-local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, kind, known_ttl, longest, replicas,
-  late_after, ephemeral)
+local function new_caller(claim, id, ttl, floor, attempt, rank, wait, metadata, name, kind, known_ttl, longest,
+  replicas, late_after, ephemeral)
   local after_outage = rank:sub(-1) == '!'
   if after_outage then rank = rank:sub(1, -2) end
 
@@ -38,7 +39,8 @@ local function new_caller(id, ttl, floor, attempt, rank, wait, metadata, name, k
     longest = tonumber(longest),
     replicas = tonumber(replicas),
     late_after = tonumber(late_after),
-    is_ephemeral = ephemeral == 'ephemeral'
+    is_ephemeral = ephemeral == 'ephemeral',
+    claim = claim
   }
 end
 

@@ -39,7 +39,7 @@ end
 -- Returns the fields that describe the latest term.
 local function read_last_term(term_key)
   return read_fields(term_key, {'token', 'holder', 'since', 'ttl', 'attempt', 'terms', 'runs', 'ranked', 'unstable', 'floor',
-    'until', 'won_on', 'lost_at', 'taken_back', 'waited', 'acknowledged', 'lineage', 'replicas', 'longest'})
+    'until', 'won_on', 'lost_at', 'created', 'taken_back', 'waited', 'acknowledged', 'lineage', 'replicas', 'longest'})
 end
 
 -- Returns the term that the caller would begin, or nil and the script's reply if it cannot begin one. Writes nothing.
