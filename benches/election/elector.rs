@@ -57,7 +57,7 @@ pub(crate) fn main() {
 }
 
 fn hold_shards(url: &str, group: &str, count: usize, signal: &UnixStream) {
-    let (promoted, promotions) = taskrunner::crossbeam_channel::unbounded();
+    let (promoted, promotions) = crossbeam_channel::unbounded();
     let builder = Shards::builder(url, group, (0..count).map(|number| format!("customer-{number}")));
     let shards = builder.on_promote(move |_, _| _ = promoted.send(())).start().expect("valid options");
     for _ in 0..count {

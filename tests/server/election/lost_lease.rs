@@ -228,7 +228,7 @@ fn a_renewal_notices_a_failover_that_no_standby_has_seen() {
     let term = term_of(leader.key());
     server.command(&["HSET", &term, "server", "the old primary"]);
     renews_now(&mut server.admin(), &leader);
-    assert_ne!(server.command(&["HGET", &term, "server"]).text(), "the old primary");
+    wait_until(|| server.command(&["HGET", &term, "server"]).text() != "the old primary");
     wait_until(|| server.command(&["HEXISTS", &term, "lost_at"]).int() == 0);
 }
 

@@ -251,6 +251,9 @@ impl<C: Chance> World<'_, C> {
     /// Fails the request under way, because its connection was lost.
     pub(super) fn fails(&mut self, who: usize) {
         let it = &mut self.instances[who];
+        if let Some(socket) = &mut it.sighting {
+            socket.boot = None;
+        }
         let Some(Request { op, .. }) = it.request else { return };
         let unknown = passing(Outcome::Unknown);
         let result = match it.concluded.take() {

@@ -12,7 +12,8 @@ use crate::redis::{ClaimedAges, ServerClaim, Sighting};
 #[derive(Debug)]
 pub(in super::super) struct SocketSighting {
     node: usize,
-    boot: u64,
+    /// `None` once a failure has closed it.
+    pub(super) boot: Option<u64>,
     sighting: Sighting,
 }
 
@@ -20,7 +21,11 @@ impl<C: Chance> World<'_, C> {
     /// The claim for a request that leaves now. A new socket asks with its login.
     pub(super) fn claim(&mut self, who: usize, node: usize, ages: ClaimedAges) -> ServerClaim {
         let boot = self.servers.nodes[node].server.boot;
-        if self.instances[who].sighting.as_ref().is_none_or(|last| (last.node, last.boot) != (node, boot)) {
+        if self.instances[who]
+            .sighting
+            .as_ref()
+            .is_none_or(|last| (last.node, last.boot) != (node, Some(boot)))
+        {
             self.ask_server(who, node);
         }
         let it = &self.instances[who];
@@ -55,6 +60,6 @@ impl<C: Chance> World<'_, C> {
         let it = &mut self.instances[who];
         let earlier = it.sighting.as_ref().map(|last| &last.sighting);
         let sighting = Sighting::new(server.facts(self.now), earlier, it.local(self.now));
-        &it.sighting.insert(SocketSighting { node, boot: server.boot, sighting }).sighting
+        &it.sighting.insert(SocketSighting { node, boot: Some(server.boot), sighting }).sighting
     }
 }

@@ -202,7 +202,10 @@ impl GroupKeys {
         request: &AcquireRequest,
         server: ServerState<'_>,
     ) -> Result<ScriptReply, CallError> {
-        self.note_loss(request.floor, request.known_ttl, server)?;
+        let is_new_group = self.is_new_group(request, server);
+        if !is_new_group {
+            self.note_loss(request.floor, request.known_ttl, server)?;
+        }
         self.cap_expiry(server.now);
         if self.is_held_by_another(request) {
             return Ok(self.look(server.now).into());
@@ -231,6 +234,9 @@ impl GroupKeys {
         }
 
         self.begin_term(request, token, server);
+        if is_new_group {
+            self.created = Some((server.now, server.claim.losses.clone()));
+        }
         self.won_on = server.claim.id.clone().or(self.won_on.take());
         (self.lost_at, self.taken_back, self.waited) = (None, None, None);
         // The caller reports a token that is far ahead of the server's time, which shows that a clock was once wrong.

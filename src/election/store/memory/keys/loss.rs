@@ -36,6 +36,24 @@ impl GroupKeys {
         self.server = server.claim.id.clone().or(self.server.take());
     }
 
+    /// Whether an attempt has found neither a lease nor a record, and the server has kept its keys for long enough.
+    pub(super) fn is_new_group(&self, request: &AcquireRequest, server: ServerState<'_>) -> bool {
+        let longest_ttl =
+            self.term.as_ref().map_or(request.known_ttl, |term| term.ttl.max(request.known_ttl));
+        let has_kept_keys = server.claim.ages.is_some_and(|ages| ages.keys >= longest_ttl);
+        self.lease.is_none() && self.is_missing() && !self.lacks_term(request.floor) && has_kept_keys
+    }
+
+    fn is_missing(&self) -> bool {
+        self.term.as_ref().is_none_or(|term| term.token == 0)
+            && self.server.is_none()
+            && self.lost_at.is_none()
+    }
+
+    fn lacks_term(&self, seen_token: u64) -> bool {
+        seen_token > self.highest_token() && seen_token <= HIGHEST_FLOOR
+    }
+
     /// Records each new sign that the term key may have lost a term. Fails if that needs the ages which the claim lacks.
     pub(super) fn note_loss(
         &mut self,
@@ -44,9 +62,8 @@ impl GroupKeys {
         server: ServerState<'_>,
     ) -> Result<(), CallError> {
         let ServerState { now, claim, .. } = server;
-        let has_token = self.term.as_ref().is_some_and(|term| term.token > 0);
-        let is_missing = !has_token && self.server.is_none() && self.lost_at.is_none();
-        let lacks_seen_term = seen_token > self.highest_token() && seen_token <= HIGHEST_FLOOR;
+        let is_missing = self.is_missing();
+        let lacks_seen_term = self.lacks_term(seen_token);
         let longest_ttl = self.term.as_ref().map_or(known_ttl, |term| term.ttl.max(known_ttl));
         let recent = self.created.clone().filter(|(at, _)| now < *at + longest_ttl);
         let misdated_at = recent.as_ref().filter(|(_, losses)| *losses != claim.losses).map(|(at, _)| *at);

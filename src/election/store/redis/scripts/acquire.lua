@@ -15,11 +15,11 @@ local caller = new_caller(ARGV[#ARGV], unpack(ARGV, 1, #ARGV - 1))
 local refused = check_write(term_key) or refuse_other_kind(term_key, caller)
 if refused then return refused end
 
+local holder = redis.call('GET', lease)
 -- A follower looks too, so that the wait after a loss passes while a surviving lease is still held.
-refused = note_loss(term_key, caller)
+refused = note_loss(term_key, caller, not holder)
 if refused then return refused end
 
-local holder = redis.call('GET', lease)
 -- `acquire` starts with the same check. Here it saves a follower the cost of the definitions below.
 if holder and holder ~= caller.id then return stand_by(lease, term_key, caller, holder) end
 

@@ -67,6 +67,23 @@ local function wait_if_parked(term_key, caller, term, data_set)
   return {'lost', parked_for, describe_data_set(data_set)}
 end
 
+-- Records when the new lease ends and on which server, and ends the parking. loss.lua describes the fields. Returns whether
+-- the win is a new group's, which also rests on the losses that the caller has claimed.
+local function record_lease(term_key, caller, term)
+  local last, server = term.last, claimed_id(caller.claim)
+  local ends_at = digits(term.now_ms + caller.ttl)
+  local fields = server and {'until', ends_at, 'server', server, 'won_on', server} or {'until', ends_at}
+  if caller.new_group_losses then
+    table.insert(fields, 'created')
+    -- `since` is the same time in µs, and is text already.
+    table.insert(fields, term.since:sub(1, -4) .. ' ' .. caller.new_group_losses)
+  end
+  redis.call('HSET', term_key, unpack(fields))
+
+  if last.lost_at or last.taken_back or last.waited then redis.call('HDEL', term_key, 'lost_at', 'taken_back', 'waited') end
+  return caller.new_group_losses or last.created
+end
+
 -- Tries to win the lease, and returns the script's reply. `holder` is the lease's value, or false if it is free.
 -- It must come from a GET in the same script, since the check below is all that guards the DEL and the SET.
 local function acquire(lease, term_key, caller, holder)
@@ -104,10 +121,6 @@ local function acquire(lease, term_key, caller, holder)
   if not has_won then return redis.error_reply('ERR another client took the lease during the script') end
 
   -- This comes last, so that a user who may not set the lease cannot park it.
-  redis.call('HSET', term_key, 'until', digits(term.now_ms + caller.ttl))
-  local server, last = claimed_id(caller.claim), term.last
-  if server and server ~= last.won_on then redis.call('HSET', term_key, 'server', server, 'won_on', server) end
-  if last.lost_at or last.taken_back or last.waited then redis.call('HDEL', term_key, 'lost_at', 'taken_back', 'waited') end
-  -- The win of a new group also rests on the losses that the caller has claimed.
-  return {last.created and 'won_new' or 'won', term.token, term.since, describe_data_set(data_set, true)}
+  local is_new_group = record_lease(term_key, caller, term)
+  return {is_new_group and 'won_new' or 'won', term.token, term.since, describe_data_set(data_set, true)}
 end

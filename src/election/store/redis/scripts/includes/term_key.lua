@@ -13,11 +13,13 @@
 --   acknowledged      a later data set, in which a quorum has acknowledged a write
 -- checkpoint.lua, loss.lua, terms.lua, streak.lua, slots.lua and successor.lua describe the fields that they own.
 
--- Reads these fields, and returns their values by name. A missing field is false.
+-- Reads these fields, and returns their values by name. A missing field is nil.
 -- Scripts that must be small or fast unpack the reply to HMGET into named variables instead.
 local function read_fields(term_key, names)
   local values = redis.call('HMGET', term_key, unpack(names))
   local fields = {}
-  for at = 1, #names do fields[names[at]] = values[at] end
+  for at = 1, #names do
+    if values[at] then fields[names[at]] = values[at] end
+  end
   return fields
 end
