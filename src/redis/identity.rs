@@ -71,7 +71,7 @@ pub(crate) struct SharedRecord {
 }
 
 /// What a client takes its server for. A script gets this as text, and the server is asked afterwards whether it was true.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServerClaim {
     pub(crate) id: Option<ServerId>,
     pub(crate) losses: Option<Losses>,
@@ -82,6 +82,8 @@ pub(crate) struct ServerClaim {
 /// When a claim says for how long the server has been unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ClaimedAges {
+    /// The request then does not even wait for a sighting.
+    Never,
     /// If the server has just answered.
     #[default]
     IfFresh,
@@ -186,6 +188,7 @@ impl Sighting {
     pub(crate) fn claim(&self, ages: ClaimedAges, now: Instant) -> ServerClaim {
         let is_fresh = now < self.asked_at + FRESH_FOR;
         let has_ages = match ages {
+            ClaimedAges::Never => false,
             ClaimedAges::IfFresh => is_fresh,
             ClaimedAges::IfEarliest => is_fresh && self.is_dated,
             ClaimedAges::Always => true,

@@ -104,6 +104,17 @@ pub struct HeldLease {
 }
 
 impl HeldLease {
+    /// A free lease that the caller may not win yet. It looks briefly parked, so that the caller soon tries again.
+    pub(crate) fn reserved(remaining: Duration) -> Self {
+        Self {
+            holder: PARKED_PREFIX.into(),
+            token: None,
+            remaining: Some(remaining),
+            ttl: None,
+            strict: None,
+        }
+    }
+
     /// A lease that the store may have lost, and that is parked for this long.
     pub(crate) fn lost(parked_for: Duration) -> Self {
         Self { holder: LOST.into(), token: None, remaining: Some(parked_for), ttl: None, strict: None }

@@ -12,8 +12,14 @@ use crate::redis::{CallError, ClaimedAges, ErrorClass, ErrorCode, Outcome, Serve
 
 /// When the first claim of a batch says since when the server is unchanged. Only an attempt waits longer for a late date.
 pub(crate) fn first_ages(batch: &[LeaseOperation]) -> ClaimedAges {
-    let has_attempt = batch.iter().any(|operation| matches!(operation.script, LeaseScript::Acquire { .. }));
-    if has_attempt { ClaimedAges::IfEarliest } else { ClaimedAges::IfFresh }
+    let scripts = || batch.iter().map(|operation| &operation.script);
+    if scripts().any(|script| matches!(script, LeaseScript::Acquire { .. })) {
+        ClaimedAges::IfEarliest
+    } else if scripts().all(|script| matches!(script, LeaseScript::Renew { .. })) {
+        ClaimedAges::Never
+    } else {
+        ClaimedAges::IfFresh
+    }
 }
 
 /// The result of a script that needs the ages which its claim lacks.

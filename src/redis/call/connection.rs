@@ -23,6 +23,7 @@ use crate::redis::endpoint::server::Address;
 use crate::redis::endpoint::{Endpoint, Topology};
 use crate::redis::error::{CallError, ErrorClass, Misconfigured, Outcome, TOO_LARGE, failed};
 use crate::redis::error_code::ErrorCode;
+use crate::redis::identity::ClaimedAges;
 use crate::redis::server_error::Usage;
 use crate::redis::wire::stream::Stream;
 
@@ -454,7 +455,9 @@ impl Connection {
         Pipeline { request, .. }: Pipeline<'_>,
         deadline: &Deadline,
     ) -> Result<(), CallError> {
-        if request.claimed_ages.is_none() || connected.watch.sighting.is_some() {
+        if request.claimed_ages.is_none_or(|ages| ages == ClaimedAges::Never)
+            || connected.watch.sighting.is_some()
+        {
             return Ok(());
         }
         self.connector.identify(connected, &request.key, deadline)
@@ -500,7 +503,7 @@ fn write(
 ) -> Result<(), (usize, io::Error)> {
     let Pipeline { request, .. } = pipeline;
     let watch = &mut connected.watch;
-    let claim = request.claimed_ages.and_then(|ages| watch.claim(ages)).map(ToString::to_string);
+    let claim = request.claimed_ages.map(|ages| watch.claim(ages).to_string());
     watch.pending = connector.question(watch, request.question, claim.is_some());
     let questions = watch.commands(watch.pending, &request.key);
 

@@ -1,4 +1,4 @@
-//! Questions about the server that has answered a call. All but the first go over that call's socket.
+//! Questions about the server that has answered a call.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -21,6 +21,8 @@ local function date(field, since_field, value, age)
   return now - since
 end
 
+-- Once a script has written, a server that is out of memory lets it finish.
+redis.call('HDEL', record, '')
 -- It is in the future if the clock was set back.
 local created = math.min(tonumber(redis.call('HMGET', record, 'created')[1]) or now, now)
 redis.call('HSET', record, 'created', digits(created))

@@ -60,14 +60,15 @@ enum InfoRoute {
     Direct,
     /// A proxy has refused it, or has answered for several servers at once. A script reaches the one with the key.
     InScript { has_direct_id: bool },
-    /// A script has told even less.
+    /// A script has told even less, or Redis itself lacks the command.
     DirectAfterAll,
 }
 
 impl ServerWatch {
     /// Makes the claim for the next request.
-    pub(in crate::redis) fn claim(&mut self, ages: ClaimedAges) -> Option<&ServerClaim> {
-        Some(self.claimed.insert(self.sighting.as_ref()?.claim(ages, Instant::now())))
+    pub(in crate::redis) fn claim(&mut self, ages: ClaimedAges) -> &ServerClaim {
+        let claim = self.sighting.as_ref().map(|sighting| sighting.claim(ages, Instant::now()));
+        self.claimed.insert(claim.unwrap_or_default())
     }
 
     /// The commands that ask this. Their replies are read with `receive_answers`.
@@ -96,7 +97,7 @@ impl ServerWatch {
         self.asked_at.is_some_and(|at| at.elapsed() < time)
     }
 
-    /// Whether the ACL has refused `INFO` lately. Each refusal is an entry in the server's log.
+    /// Whether the server has refused `INFO` as such lately. An ACL logs each refusal.
     fn is_denied(&self) -> bool {
         self.was_denied && self.was_asked_within(REFRESH_AFTER)
     }
@@ -184,7 +185,11 @@ impl Connector {
             // A refusal says nothing about the replicas.
             (ServerQuestion::Replicas, [Value::ServerError(_)]) => {}
             (ServerQuestion::Replicas, _) => {
-                self.note_replicas(&mut connected.watch, Info(&text_of(&replies)))
+                self.note_replicas(&mut connected.watch, Info(&text_of(&replies)));
+            }
+            // A renewal does not wait for other routes, and the reply to its `WAIT` may still be due.
+            _ if connected.watch.claimed.is_some() && passing_refusal(&replies).is_none() => {
+                self.note_sighting(&mut connected.watch, &replies);
             }
             _ => self.take_identity(connected, replies, key, deadline)?,
         }
@@ -193,6 +198,10 @@ impl Connector {
 
     /// Takes the replies that came with the login. If they do not settle who the server is, the first claim asks again.
     pub(super) fn take_greeting(&self, watch: &mut ServerWatch, replies: &[Value]) {
+        // Redis lacks a command in scripts too. Proxies that refuse only this one do not know `HELLO` either.
+        if first_code(replies) == Some(ErrorCode::UnknownCommand) {
+            watch.route = InfoRoute::DirectAfterAll;
+        }
         if !replies.is_empty() && passing_refusal(replies).is_none() {
             self.note_sighting(watch, replies);
         }
@@ -232,7 +241,8 @@ impl Connector {
         let now = Instant::now();
         watch.sighting = Some(self.endpoint.sightings.add(facts, now));
         watch.asked_at = Some(now);
-        watch.was_denied = is_denial(replies);
+        let is_unknown = first_code(replies) == Some(ErrorCode::UnknownCommand);
+        watch.was_denied = is_denial(replies) || (is_unknown && watch.route == InfoRoute::DirectAfterAll);
         self.note_replicas(watch, Info(&text));
     }
 
@@ -240,8 +250,11 @@ impl Connector {
         let answering = info.followers().filter(|follower| follower.is_answering());
         let (replicas, tools): (Vec<_>, Vec<_>) = answering.partition(|follower| follower.is_replica());
         let id = watch.sighting.as_ref().and_then(|sighting| sighting.facts.id.as_ref());
-        let is_noted =
-            self.endpoint.sightings.with_replicas(id, |it| it.note(replicas.len(), Instant::now())).is_some();
+        let is_noted = self
+            .endpoint
+            .sightings
+            .with_replicas(id, |it| it.note(replicas.len(), info.number("sync_full"), Instant::now()))
+            .is_some();
         watch.tools = (is_noted && info.text("connected_slaves").is_some()).then_some(tools.len() as u32);
     }
 
@@ -284,14 +297,22 @@ fn text_of(replies: &[Value]) -> String {
 fn passing_refusal(replies: &[Value]) -> Option<&ServerError> {
     use ErrorCode::{Busy, Loading, MasterDown, NoAuth};
 
+    // Envoy says "upstream failure" or "no upstream host" while its server is away.
+    let is_passing = |error: &ServerError| {
+        matches!(ErrorCode::of(error), Busy | Loading | MasterDown | NoAuth)
+            || error.to_string().contains("upstream")
+    };
     replies.iter().find_map(|reply| match reply {
-        Value::ServerError(error) if matches!(ErrorCode::of(error), Busy | Loading | MasterDown | NoAuth) => {
-            Some(error)
-        }
+        Value::ServerError(error) if is_passing(error) => Some(error),
         _ => None,
     })
 }
 
 fn is_denial(replies: &[Value]) -> bool {
-    matches!(replies, [Value::ServerError(error), ..] if ErrorCode::of(error).is_denial())
+    first_code(replies).is_some_and(ErrorCode::is_denial)
+}
+
+fn first_code(replies: &[Value]) -> Option<ErrorCode> {
+    let [Value::ServerError(error), ..] = replies else { return None };
+    Some(ErrorCode::of(error))
 }

@@ -199,7 +199,7 @@ impl PolledSentinel {
         let Opinion { vote, stream } = self.ask_over_new_connection(deadline)?;
         *state = KeptConnection { stream: Some(stream), ..KeptConnection::default() };
         // The address may now lead to a learned Sentinel, which must not count twice.
-        if matches!(self.target, PollTarget::InUrl(_)) && !self.sentinels.members().is_empty() {
+        if matches!(self.target, PollTarget::InUrl(_)) && self.sentinels.has_listed_peers() {
             self.survey(state, &vote, deadline)?;
         }
         Ok((vote, false))

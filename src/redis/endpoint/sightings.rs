@@ -31,6 +31,8 @@ pub(in crate::redis) struct ReplicaWatch {
     /// The most replicas that the server has had.
     pub(in crate::redis) most: usize,
     present: usize,
+    /// How many full syncs the server has served, unless a replica has joined since it said so.
+    full_syncs: Option<u64>,
     /// When the last one left, unless all are back.
     left_at: Option<Instant>,
     next_check_at: Option<Instant>,
@@ -83,14 +85,18 @@ impl Sightings {
 }
 
 impl ReplicaWatch {
-    pub(in crate::redis) fn note(&mut self, replicas: usize, now: Instant) {
+    pub(in crate::redis) fn note(&mut self, replicas: usize, full_syncs: Option<u64>, now: Instant) {
         self.most = self.most.max(replicas);
-        if replicas < self.present {
+        // A replica can come and go between two sightings.
+        let has_missed_one = self.full_syncs.is_some() && full_syncs > self.full_syncs;
+        if replicas > self.present {
+            self.full_syncs = None;
+            self.left_at = self.left_at.filter(|_| replicas < self.most);
+        } else if replicas < self.present || has_missed_one {
             (self.left_at, self.next_check_at) = (Some(now), None);
-        } else if replicas == self.most {
-            self.left_at = None;
         }
         self.present = replicas;
+        self.full_syncs = full_syncs.or(self.full_syncs);
     }
 
     pub(in crate::redis) fn needs_check(&self, now: Instant) -> bool {
@@ -127,11 +133,28 @@ mod tests {
             (9000, 1, false),
         ] {
             let now = Instant::from_millis(second * 1000);
-            watch.note(replicas, now);
+            watch.note(replicas, None, now);
             assert_eq!(watch.needs_check(now), is_due, "second {second}");
             if is_due {
                 watch.postpone_check(now);
             }
+        }
+    }
+
+    #[test]
+    fn a_full_sync_without_a_new_replica_may_be_one_that_has_left() {
+        let now = Instant::from_millis(0);
+        for (case, sightings, is_due) in [
+            ("it was never seen", &[(0, Some(4)), (0, Some(5))][..], true),
+            ("it has stayed", &[(0, Some(4)), (1, Some(5))], false),
+            ("it was seen before its sync", &[(0, Some(4)), (1, None), (1, Some(5))], false),
+            ("it came before this process", &[(0, Some(4)), (0, Some(4))], false),
+        ] {
+            let mut watch = ReplicaWatch::default();
+            for &(replicas, full_syncs) in sightings {
+                watch.note(replicas, full_syncs, now);
+            }
+            assert_eq!(watch.needs_check(now), is_due, "{case}");
         }
     }
 }

@@ -3,12 +3,13 @@
 use std::time::Duration;
 
 use harness::cluster::join;
+use harness::command_line::taskrunner;
 use harness::electors::{
     MS, attempts, follows, holder, key_of, leads, long_lease, patient, renews_now, side_by_side, term_of,
 };
 use harness::replicas::{Replicas, acknowledge, ok};
 use harness::warnings::warnings;
-use harness::{CAP, Server, eventually, in_own_process, wait_until};
+use harness::{CAP, Proxy, Server, eventually, in_own_process, run, wait_until};
 use taskrunner::election::{Elector, RedisStore, Shards};
 
 use super::lost_lease::{CutOff, lead_and_stop, standby};
@@ -194,6 +195,22 @@ fn many_new_shards_share_the_questions_about_their_server() {
     wait_until(|| shards.held().len() == SHARDS);
     let questions = server.admin().calls("info");
     assert!(questions < SHARDS as u64 / 4, "{questions} calls of INFO");
+}
+
+/// Each round trip takes over a quarter of the call limit, so not all that a new group needs fit into one call.
+#[test]
+#[ignore = "slow"]
+fn a_new_group_on_a_distant_server_leads_without_an_error() {
+    let cases: [&[&str]; 2] = [&[], &["--rename-command", "INFO", ""]];
+    side_by_side(cases, |settings| {
+        let server = Server::with(settings);
+        ok(&server, &["FLUSHALL"]);
+        let link = Proxy::to(&server);
+        link.delay_replies(520 * MS);
+        let mut command = taskrunner(&["run", "--group=job", "--ttl=4s", "--try", "--", "echo", "ran"]);
+        let output = run(command.env("REDIS_URL", link.plain_url()));
+        assert_eq!((output.status.code(), &*output.stdout), (Some(0), &b"ran\n"[..]), "{output:?}");
+    });
 }
 
 /// Nothing on an open socket shows a failback.

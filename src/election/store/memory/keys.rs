@@ -230,7 +230,7 @@ impl GroupKeys {
             return Err(undated());
         }
         if self.reserve_for_better_standby(request, last_term.token, server) {
-            return Ok(Answer::Held(reserved_lease()).into());
+            return Ok(Answer::Held(HeldLease::reserved(RESERVED_RETRY)).into());
         }
 
         self.begin_term(request, token, server);
@@ -708,17 +708,6 @@ impl StoredTerm {
 fn no_token_left(last: u64, floor: u64) -> CallError {
     let message = format!("no token is left above {last} and {floor}; tokens end at {LONGEST_TOKEN}");
     CallError::new(Outcome::Refused, ErrorClass::Permanent, message)
-}
-
-/// A lease that is reserved for a better standby looks briefly parked, so that the caller soon tries again.
-fn reserved_lease() -> HeldLease {
-    HeldLease {
-        holder: PARKED_PREFIX.into(),
-        token: None,
-        remaining: Some(RESERVED_RETRY),
-        ttl: None,
-        strict: None,
-    }
 }
 
 /// Marks an id as one that has not led with the recorded token.

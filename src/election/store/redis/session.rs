@@ -9,11 +9,12 @@ mod server;
 mod strict;
 mod volunteer;
 
-use std::slice;
 use std::time::Duration;
+use std::{mem, slice};
 
 use redis::Cmd;
 
+use self::server::FirstExchange;
 use super::codec::{command, may_note_loss, read_reply, takes_claim};
 use super::forecast::WinForecast;
 use crate::base::Instant;
@@ -34,6 +35,8 @@ pub(super) struct RedisSession {
     /// The key in which all processes record since when the server has been unchanged.
     server_record: String,
     pub(super) forecast: WinForecast,
+    /// Whether the last call has dated the server's last change, and had no time left to use that.
+    has_just_dated: bool,
     has_read_policy: bool,
     strict: strict::StrictMode,
     volunteer: volunteer::Volunteer,
@@ -85,6 +88,7 @@ impl RedisSession {
             connection,
             server_record: keys::server_record(lease_prefix),
             forecast: WinForecast::default(),
+            has_just_dated: false,
             has_read_policy: false,
             strict: strict::StrictMode::default(),
             volunteer: volunteer::Volunteer::default(),
@@ -115,7 +119,7 @@ impl RedisSession {
         // A missing proof is no reason to reconnect, which needs a Sentinel too.
         let results = self.require_primary(batch, results, began_at, &mut route, deadline);
         let results = self.require_same_address(batch, results, &mut route, deadline);
-        self.record_sighting(batch, &results, &mut route, deadline);
+        self.record_sighting(batch, &results, began_at.elapsed(), &mut route, deadline);
         if suspects_failover {
             // The next call reconnects, which checks whether the server is still the primary.
             self.connection.disconnect();
@@ -134,19 +138,20 @@ impl RedisSession {
         if batch.is_empty() {
             return (Vec::new(), None, CallRoute::default());
         }
-        let request = self.request(batch, first_ages(batch)).then_asking(self.question_after(batch));
+        let ages = if mem::take(&mut self.has_just_dated) { ClaimedAges::Always } else { first_ages(batch) };
+        let request = self.request(batch, ages).then_asking(self.question_after(batch));
         let sent_at = Instant::now();
         let Response { replies, mut wait, change, mut route, .. } =
             self.connection.call_and_wait(&request, replica_wait, deadline);
+        let took = sent_at.elapsed();
         if replies.iter().any(Result::is_ok) {
-            self.volunteer.note_call(sent_at.elapsed());
+            self.volunteer.note_call(took);
         }
 
         let mut replies = self.read_exchange(batch, replies, deadline);
         let change = self.check_wins(batch, &mut replies, change, &mut route, deadline);
-        if let Some(later_wait) =
-            self.repeat_undated(batch, &mut replies, change, replica_wait, &mut route, deadline)
-        {
+        let first = FirstExchange { has_asked: change.is_some(), took, replica_wait };
+        if let Some(later_wait) = self.repeat_undated(batch, &mut replies, first, &mut route, deadline) {
             // It covers the earlier scripts too, since they went over the same socket.
             wait = wait.filter(Result::is_err).or(Some(later_wait));
         }

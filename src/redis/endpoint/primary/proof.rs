@@ -51,7 +51,7 @@ impl ListedReplicas {
         match self.listed.saturating_sub(self.tools) {
             0 if self.is_complete && !seen.has_had_replica => 0,
             // A tool that is still there can acknowledge in a replica's place.
-            replicas => replicas.max(1) + seen.tools.min(self.tools),
+            replicas => replicas.max(1) + seen.tools,
         }
     }
 }
@@ -91,7 +91,9 @@ pub(in crate::redis) fn judge(
         Some(at) if at >= since => SentinelProof::NamedAt(at),
         _ => {
             let counts = of_server().filter_map(|it| Some((it.vote.replicas?, it.vote.tools)));
-            let (listed, tools) = counts.max().unwrap_or_default();
+            let (listed, tools) = counts
+                .max_by_key(|&(listed, tools)| (listed.saturating_sub(tools), tools))
+                .unwrap_or_default();
             let is_complete = namings.len() == 1 && of_server().any(|it| it.vote.decides_alone());
             SentinelProof::Missing(ListedReplicas { listed, tools, is_complete })
         }
@@ -165,6 +167,7 @@ mod tests {
             ("the server hides its replicas", 0, 0, true, None, 1),
             ("a backup has ended", 2, 1, false, seen(true, 0), 1),
             ("a migration goes on", 2, 1, false, seen(true, 1), 2),
+            ("two tools share an entry", 2, 1, false, seen(true, 2), 3),
             ("it may go on", 2, 1, false, None, 2),
         ] {
             assert_eq!(ListedReplicas { listed, tools, is_complete }.needed(seen), expected, "{case}");

@@ -18,6 +18,11 @@ impl Sentinels {
         self.answers().peers.members().cloned().collect()
     }
 
+    pub(in crate::redis) fn has_listed_peers(&self) -> bool {
+        let answers = self.answers();
+        answers.lists_peers == Some(true) || answers.peers.members().len() > 0
+    }
+
     /// Whether the Sentinel with this vote may know of others that the URL lacks.
     pub(in crate::redis) fn needs_listing(&self, vote: &Vote) -> bool {
         vote.peers.is_some_and(|peers| peers.listed >= self.servers.len()) || !self.members().is_empty()
@@ -69,9 +74,9 @@ impl Sentinels {
         match answers.lists_peers {
             _ if has_majority => None,
             Some(false) => Some("list each Sentinel, or give their user +sentinel|myid +sentinel|sentinels"),
-            Some(true) => {
-                Some("the others do not answer at the addresses that they announce, so list each Sentinel")
-            }
+            Some(true) => Some(
+                "the others do not answer at the addresses that they announce, so restore them or list reachable addresses",
+            ),
             None => Some("list each Sentinel"),
         }
     }

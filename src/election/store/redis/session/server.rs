@@ -1,16 +1,32 @@
 //! What a session asks about its server, around a batch. `store/loss.rs` has the rules.
 
+use std::time::Duration;
+
 use redis::Cmd;
 
 use super::{RedisSession, Replies, is_acquire, is_win};
 use crate::base::log::{self, WarnOnce};
-use crate::election::model::{Answer, LeaseOperation, LeaseScript};
+use crate::election::model::{Answer, HeldLease, LeaseOperation, LeaseScript};
 use crate::election::store::evaluation::Evaluation;
 use crate::election::store::loss::{is_undated, reject_win};
 use crate::election::store::redis::eviction::warn_of_eviction;
 use crate::redis::{
-    CallError, CallRoute, ClaimedAges, Deadline, ErrorClass, Outcome, Reply, ServerChange, ServerQuestion,
+    CallError, CallRoute, ClaimedAges, Deadline, ErrorClass, Outcome, Reply, Response, ServerChange,
+    ServerQuestion,
 };
+
+/// A win, and what may follow it: a check of the shared record, and a proof.
+const ROUND_TRIPS_OF_A_WIN: u32 = 3;
+
+/// What a repeat has to know about the first exchange of its call.
+#[derive(Clone, Copy)]
+pub(super) struct FirstExchange<'a> {
+    /// Whether the server was asked who it is, after the scripts.
+    pub(super) has_asked: bool,
+    /// One round trip, and more if it had to connect.
+    pub(super) took: Duration,
+    pub(super) replica_wait: Option<&'a Cmd>,
+}
 
 impl RedisSession {
     /// What to ask the server in the same round trip.
@@ -62,36 +78,34 @@ impl RedisSession {
         change.ok()
     }
 
-    /// Dates the server's last change, and repeats the scripts that need to know it. `change` is `None` unless the server has
-    /// just been asked. Returns the reply to `replica_wait`, if that was sent again.
+    /// Dates the server's last change, and repeats the scripts that need to know it. Returns the reply to `replica_wait`,
+    /// if that was sent again.
+    ///
+    /// With a distant server, all that may not fit into one call. Attempts then go on in the next one.
     pub(super) fn repeat_undated(
         &mut self,
         batch: &[LeaseOperation],
         replies: &mut Replies,
-        change: Option<ServerChange>,
-        replica_wait: Option<&Cmd>,
+        first: FirstExchange<'_>,
         route: &mut CallRoute,
         deadline: &Deadline,
     ) -> Option<Reply> {
         let undated = batch.iter().zip(replies).filter(|(_, reply)| is_undated(reply));
         let (batch, undated): (Vec<_>, Vec<_>) =
             undated.map(|(operation, reply)| (operation.clone(), reply)).unzip();
-        let key = batch.first()?.group.lease();
+        if batch.is_empty() {
+            return None;
+        }
 
-        let response = change
-            .map_or_else(|| self.connection.check_claim(route, key, deadline), Ok)
-            .and_then(|_| self.connection.share_sighting(route, &self.server_record, deadline))
-            .and_then(|_| {
-                let request = self.request(&batch, ClaimedAges::Always).then_asking(ServerQuestion::Identity);
-                let response = self.connection.call_again_and_wait(route, &request, replica_wait, deadline);
-                response.ok_or_else(|| CallError::not_sent("the connection was closed"))
-            });
-        let (repeated, wait) = match response {
-            Ok(response) => {
+        let (repeated, wait) = match self.date_and_repeat(&batch, first, route, deadline) {
+            Ok(Some(response)) => {
                 let mut repeated = self.read_exchange(&batch, response.replies, deadline);
                 self.check_wins(&batch, &mut repeated, response.change, route, deadline);
                 self.warn_if_parked_blindly(&batch, &repeated, route);
                 (repeated, response.wait)
+            }
+            Ok(None) => {
+                (vec![Ok(Answer::Held(HeldLease::reserved(Duration::ZERO)).into()); batch.len()], None)
             }
             Err(error) => (vec![Err(error); batch.len()], None),
         };
@@ -99,6 +113,37 @@ impl RedisSession {
             *reply = repeated;
         }
         wait
+    }
+
+    /// Returns `None` if attempts have too little time left.
+    fn date_and_repeat(
+        &mut self,
+        batch: &[LeaseOperation],
+        first: FirstExchange<'_>,
+        route: &mut CallRoute,
+        deadline: &Deadline,
+    ) -> Result<Option<Response>, CallError> {
+        let lacks_time = |round_trips: u32| {
+            batch.iter().all(is_acquire) && deadline.at().time_left() < first.took * round_trips
+        };
+        if !first.has_asked {
+            if lacks_time(1) {
+                return Ok(None);
+            }
+            self.connection.check_claim(route, batch[0].group.lease(), deadline)?;
+        }
+        if lacks_time(1) {
+            return Ok(None);
+        }
+        self.connection.share_sighting(route, &self.server_record, deadline)?;
+        if lacks_time(ROUND_TRIPS_OF_A_WIN) {
+            self.has_just_dated = true;
+            return Ok(None);
+        }
+
+        let request = self.request(batch, ClaimedAges::Always).then_asking(ServerQuestion::Identity);
+        let response = self.connection.call_again_and_wait(route, &request, first.replica_wait, deadline);
+        response.map(Some).ok_or_else(|| CallError::not_sent("the connection was closed"))
     }
 
     /// Updates the forecast, and warns of eviction after the session's first attempt.
@@ -137,6 +182,7 @@ impl RedisSession {
         }
 
         let message = "the server has lost a replica, and its address now leads to another primary";
+        log::info!("group {:?}: {message}", batch[0].group.name());
         let error = CallError::new(Outcome::Unknown, ErrorClass::Transient, message);
         let mut evaluations =
             Vec::from_iter(batch.iter().zip(results).map(|(operation, result)| match result {
@@ -154,6 +200,7 @@ impl RedisSession {
         &mut self,
         batch: &[LeaseOperation],
         results: &[Result<Answer, CallError>],
+        took: Duration,
         route: &mut CallRoute,
         deadline: &Deadline,
     ) {
@@ -161,9 +208,11 @@ impl RedisSession {
             Ok(Answer::Held(_)) => is_acquire(operation),
             result => matches!(result, Ok(Answer::Renewed { .. })),
         };
-        if !batch.is_empty() && batch.iter().zip(results).all(is_routine) {
+        // A timeout would close a healthy socket.
+        let has_time = deadline.at().time_left() > 2 * took;
+        if has_time && !batch.is_empty() && batch.iter().zip(results).all(is_routine) {
             // The batch has succeeded, and the next one tries this again.
-            self.connection.share_sighting(route, &self.server_record, &deadline.share(2)).ok();
+            self.connection.share_sighting(route, &self.server_record, deadline).ok();
         }
     }
 
