@@ -9,12 +9,11 @@ mod server;
 mod strict;
 mod volunteer;
 
+use std::slice;
 use std::time::Duration;
-use std::{mem, slice};
 
 use redis::Cmd;
 
-use self::server::FirstExchange;
 use super::codec::{command, may_note_loss, read_reply, takes_claim};
 use super::forecast::WinForecast;
 use crate::base::Instant;
@@ -35,11 +34,29 @@ pub(super) struct RedisSession {
     /// The key in which all processes record since when the server has been unchanged.
     server_record: String,
     pub(super) forecast: WinForecast,
-    /// Whether the last call has dated the server's last change, and had no time left to use that.
-    has_just_dated: bool,
+    deferral: Option<Deferral>,
     has_read_policy: bool,
     strict: strict::StrictMode,
     volunteer: volunteer::Volunteer,
+}
+
+/// What a repeat has to know about the first exchange of its call.
+#[derive(Clone, Copy)]
+struct FirstExchange<'a> {
+    /// Whether the server was asked who it is, after the scripts.
+    has_asked: bool,
+    /// One round trip, and more if it had to connect.
+    took: Duration,
+    /// Whether the call before has left its attempts to this one.
+    is_continued: bool,
+    replica_wait: Option<&'a Cmd>,
+}
+
+/// How far a call has come whose attempts had too little time to date the server's last change and use that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Deferral {
+    BeforeDating,
+    AfterDating,
 }
 
 impl Session for RedisSession {
@@ -88,7 +105,7 @@ impl RedisSession {
             connection,
             server_record: keys::server_record(lease_prefix),
             forecast: WinForecast::default(),
-            has_just_dated: false,
+            deferral: None,
             has_read_policy: false,
             strict: strict::StrictMode::default(),
             volunteer: volunteer::Volunteer::default(),
@@ -138,7 +155,9 @@ impl RedisSession {
         if batch.is_empty() {
             return (Vec::new(), None, CallRoute::default());
         }
-        let ages = if mem::take(&mut self.has_just_dated) { ClaimedAges::Always } else { first_ages(batch) };
+        let deferral = self.deferral.take_if(|_| batch.iter().any(is_acquire));
+        let ages =
+            if deferral == Some(Deferral::AfterDating) { ClaimedAges::Always } else { first_ages(batch) };
         let request = self.request(batch, ages).then_asking(self.question_after(batch));
         let sent_at = Instant::now();
         let Response { replies, mut wait, change, mut route, .. } =
@@ -149,8 +168,16 @@ impl RedisSession {
         }
 
         let mut replies = self.read_exchange(batch, replies, deadline);
+        if ages == ClaimedAges::Always {
+            self.warn_if_parked_blindly(batch, &replies, &route);
+        }
         let change = self.check_wins(batch, &mut replies, change, &mut route, deadline);
-        let first = FirstExchange { has_asked: change.is_some(), took, replica_wait };
+        let first = FirstExchange {
+            has_asked: change.is_some(),
+            took,
+            is_continued: deferral.is_some(),
+            replica_wait,
+        };
         if let Some(later_wait) = self.repeat_undated(batch, &mut replies, first, &mut route, deadline) {
             // It covers the earlier scripts too, since they went over the same socket.
             wait = wait.filter(Result::is_err).or(Some(later_wait));

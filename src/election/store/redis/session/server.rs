@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use redis::Cmd;
-
-use super::{RedisSession, Replies, is_acquire, is_win};
+use super::{Deferral, FirstExchange, RedisSession, Replies, is_acquire, is_win};
 use crate::base::log::{self, WarnOnce};
 use crate::election::model::{Answer, HeldLease, LeaseOperation, LeaseScript};
 use crate::election::store::evaluation::Evaluation;
@@ -17,16 +15,6 @@ use crate::redis::{
 
 /// A win, and what may follow it: a check of the shared record, and a proof.
 const ROUND_TRIPS_OF_A_WIN: u32 = 3;
-
-/// What a repeat has to know about the first exchange of its call.
-#[derive(Clone, Copy)]
-pub(super) struct FirstExchange<'a> {
-    /// Whether the server was asked who it is, after the scripts.
-    pub(super) has_asked: bool,
-    /// One round trip, and more if it had to connect.
-    pub(super) took: Duration,
-    pub(super) replica_wait: Option<&'a Cmd>,
-}
 
 impl RedisSession {
     /// What to ask the server in the same round trip.
@@ -126,18 +114,17 @@ impl RedisSession {
         let lacks_time = |round_trips: u32| {
             batch.iter().all(is_acquire) && deadline.at().time_left() < first.took * round_trips
         };
-        if !first.has_asked {
-            if lacks_time(1) {
-                return Ok(None);
-            }
-            self.connection.check_claim(route, batch[0].group.lease(), deadline)?;
-        }
-        if lacks_time(1) {
+        // A continued call goes on in any case, so that a server which is too distant gives an error.
+        if !first.is_continued && lacks_time(if first.has_asked { 1 } else { 2 }) {
+            self.deferral = Some(Deferral::BeforeDating);
             return Ok(None);
+        }
+        if !first.has_asked {
+            self.connection.check_claim(route, batch[0].group.lease(), deadline)?;
         }
         self.connection.share_sighting(route, &self.server_record, deadline)?;
         if lacks_time(ROUND_TRIPS_OF_A_WIN) {
-            self.has_just_dated = true;
+            self.deferral = Some(Deferral::AfterDating);
             return Ok(None);
         }
 
@@ -208,16 +195,21 @@ impl RedisSession {
             Ok(Answer::Held(_)) => is_acquire(operation),
             result => matches!(result, Ok(Answer::Renewed { .. })),
         };
-        // A timeout would close a healthy socket.
-        let has_time = deadline.at().time_left() > 2 * took;
+        // A timeout would close a healthy socket, and the answers must not wait for all of the deadline.
+        let has_time = deadline.at().time_left() > 4 * took;
         if has_time && !batch.is_empty() && batch.iter().zip(results).all(is_routine) {
             // The batch has succeeded, and the next one tries this again.
-            self.connection.share_sighting(route, &self.server_record, deadline).ok();
+            self.connection.share_sighting(route, &self.server_record, &deadline.share(2)).ok();
         }
     }
 
     /// Names the cause if a lease is parked on a server that hides whether it has lost any.
-    fn warn_if_parked_blindly(&self, batch: &[LeaseOperation], replies: &Replies, route: &CallRoute) {
+    pub(super) fn warn_if_parked_blindly(
+        &self,
+        batch: &[LeaseOperation],
+        replies: &Replies,
+        route: &CallRoute,
+    ) {
         static REPORTED: WarnOnce = WarnOnce::new();
         let is_parked =
             replies.iter().flatten().any(|it| matches!(&it.answer, Answer::Held(held) if held.is_parked()));
