@@ -82,8 +82,11 @@ pub(crate) struct ServerClaim {
 /// When a claim says for how long the server has been unchanged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ClaimedAges {
-    /// The request then does not even wait for a sighting.
-    Never,
+    /// Never, so the request does not wait for a sighting. It claims nothing at all once the server has had its id for
+    /// this long, which keeps it short.
+    Never {
+        needs_id_for: Duration,
+    },
     /// If the server has just answered.
     #[default]
     IfFresh,
@@ -188,7 +191,10 @@ impl Sighting {
     pub(crate) fn claim(&self, ages: ClaimedAges, now: Instant) -> ServerClaim {
         let is_fresh = now < self.asked_at + FRESH_FOR;
         let has_ages = match ages {
-            ClaimedAges::Never => false,
+            ClaimedAges::Never { needs_id_for } if self.ages_at(now).id > needs_id_for => {
+                return ServerClaim::default();
+            }
+            ClaimedAges::Never { .. } => false,
             ClaimedAges::IfFresh => is_fresh,
             ClaimedAges::IfEarliest => is_fresh && self.is_dated,
             ClaimedAges::Always => true,

@@ -16,7 +16,9 @@ pub(crate) fn first_ages(batch: &[LeaseOperation]) -> ClaimedAges {
     if scripts().any(|script| matches!(script, LeaseScript::Acquire { .. })) {
         ClaimedAges::IfEarliest
     } else if scripts().all(|script| matches!(script, LeaseScript::Renew { .. })) {
-        ClaimedAges::Never
+        // A renewal only has to end the parking on a new server.
+        let longest_ttl = batch.iter().map(LeaseOperation::known_ttl).max();
+        ClaimedAges::Never { needs_id_for: longest_ttl.unwrap_or_default() }
     } else {
         ClaimedAges::IfFresh
     }

@@ -455,7 +455,7 @@ impl Connection {
         Pipeline { request, .. }: Pipeline<'_>,
         deadline: &Deadline,
     ) -> Result<(), CallError> {
-        if request.claimed_ages.is_none_or(|ages| ages == ClaimedAges::Never)
+        if request.claimed_ages.is_none_or(|ages| matches!(ages, ClaimedAges::Never { .. }))
             || connected.watch.sighting.is_some()
         {
             return Ok(());
