@@ -183,7 +183,7 @@ impl RedisStore {
         }
         if has_queues {
             judge_for_queues(&info, &mut findings);
-            let has_replicas = Info(&info).text("connected_slaves").is_some_and(|count| count != "0");
+            let has_replicas = Info::parse(&info).text("connected_slaves").is_some_and(|count| count != "0");
             if has_replicas && probe.refuses_wait(&group, &deadline) {
                 let text = "the server refuses WAIT, so a failover can lose the latest tasks";
                 findings.push(Finding::problem("replicas", text, "give this user +wait"));
@@ -355,7 +355,7 @@ fn proof_findings(store: &RedisStore, probe: &mut Probe, group: &Group, deadline
 
 /// The finding if a failover would leave this primary writable. Its open connections would then never notice the failover.
 fn read_only_warning(probe: &mut Probe, group: &Group, info: &str, deadline: &Deadline) -> Option<Finding> {
-    let has_replicas = Info(info).text("connected_slaves").is_some_and(|count| count != "0");
+    let has_replicas = Info::parse(info).text("connected_slaves").is_some_and(|count| count != "0");
     let text = "replica-read-only is no, so this server still accepts writes after a failover, which can give two \
         leaders and lose tasks; set it to yes on the primary and on each replica";
     (has_replicas && probe.is_writable_as_replica(group, deadline))
@@ -395,7 +395,7 @@ fn unsupported(subject: &'static str, consequence: &str, refusals: &[Refusal]) -
 /// Corrects the findings for a server that has task queues.
 fn judge_for_queues(info: &str, findings: &mut [Finding]) {
     for finding in findings {
-        if finding.subject == "persistence" && Info(info).text("aof_enabled") == Some("0") {
+        if finding.subject == "persistence" && Info::parse(info).text("aof_enabled") == Some("0") {
             let text = "a restart can lose tasks: the append-only file is off";
             *finding = Finding::problem("persistence", text, PERSISTENCE_ADVICE);
         }
@@ -470,7 +470,7 @@ fn explain(error: &CallError) -> Finding {
 
 /// The conditions in INFO under which a server refuses writes.
 fn write_problems(info: &str) -> Vec<Finding> {
-    let bytes = |name| Info(info).number::<u64>(name).unwrap_or(0);
+    let bytes = |name| Info::parse(info).number::<u64>(name).unwrap_or(0);
     let used = bytes("used_memory").saturating_sub(bytes("mem_not_counted_for_evict"));
     let mut problems = Vec::new();
     if let Some(percent @ 95..) = used.saturating_mul(100).checked_div(bytes("maxmemory")) {
@@ -482,12 +482,12 @@ fn write_problems(info: &str) -> Vec<Finding> {
     for (status, file) in
         [("aof_last_write_status", "append-only file"), ("rdb_last_bgsave_status", "snapshot")]
     {
-        if Info(info).text(status) == Some("err") {
+        if Info::parse(info).text(status) == Some("err") {
             let text = format!("Redis could not write its {file}, and may refuse writes until it can");
             problems.push(Finding::problem("writes", text, "check the server's disk and log"));
         }
     }
-    if Info(info).text("lacks_good_replicas").is_some() {
+    if Info::parse(info).text("lacks_good_replicas").is_some() {
         let text =
             "Redis refuses writes, because it has fewer good replicas than min-replicas-to-write asks for";
         problems.push(Finding::problem(
@@ -501,7 +501,7 @@ fn write_problems(info: &str) -> Vec<Finding> {
 
 /// The finding if strict mode lets nobody lead with the replicas in INFO.
 fn quorum_problem(group: &Group, info: &str, configured: u32, counted: Option<u32>) -> Option<Finding> {
-    let attached: u32 = Info(info).number("connected_slaves")?;
+    let attached: u32 = Info::parse(info).number("connected_slaves")?;
     let name: &str = group.name();
     let most: u32 = most_replicas(configured);
     if attached > most {
@@ -539,9 +539,9 @@ fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
         Finding::good(subject, &format!("unknown, because INFO has no {field}; check it with your provider"))
     };
 
-    let says_policy =
-        Info(info).text("maxmemory_policy").is_some() || Info(info).text("maxmemory") == Some("0");
-    let eviction = match Info(info).eviction_policy() {
+    let says_policy = Info::parse(info).text("maxmemory_policy").is_some()
+        || Info::parse(info).text("maxmemory") == Some("0");
+    let eviction = match Info::parse(info).eviction_policy() {
         Some(policy) => {
             let text = format!("{} can delete the lease when memory is full", shortened(policy));
             Finding::problem("eviction", text, EVICTION_ADVICE)
@@ -549,7 +549,7 @@ fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
         None if says_policy => Finding::good("eviction", "Redis deletes no lease to free memory"),
         None => unknown("eviction", "maxmemory_policy"),
     };
-    let persistence = match Info(info).text("aof_enabled") {
+    let persistence = match Info::parse(info).text("aof_enabled") {
         None => unknown("persistence", "aof_enabled"),
         Some("1") if awaits_first_rewrite(info) => {
             Finding::good("persistence", "the append-only file has not been written: do not restart yet")
@@ -565,7 +565,7 @@ fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
             Finding::problem("persistence", text, PERSISTENCE_ADVICE)
         }
     };
-    let replication = match Info(info).text("connected_slaves") {
+    let replication = match Info::parse(info).text("connected_slaves") {
         None => unknown("replicas", "connected_slaves"),
         Some("0") => Finding::good("replicas", "there are none that a failover could promote"),
         _ if is_strict => Finding::good("replicas", "strict mode prevents two leaders after a failover"),
@@ -583,10 +583,10 @@ fn judge(info: &str, is_strict: bool, knows_primary: bool) -> Vec<Finding> {
 /// Whether the append-only file may not have the server's data yet. A healthy server that began with an empty file can look
 /// the same during its first rewrite, so this does not count as a problem.
 fn awaits_first_rewrite(info: &str) -> bool {
-    let is_unfinished = Info(info).text("aof_rewrite_in_progress") == Some("1")
-        || Info(info).text("aof_rewrite_scheduled") == Some("1")
-        || Info(info).text("aof_last_bgrewrite_status") == Some("err");
-    is_unfinished && Info(info).text("aof_base_size") == Some("0")
+    let is_unfinished = Info::parse(info).text("aof_rewrite_in_progress") == Some("1")
+        || Info::parse(info).text("aof_rewrite_scheduled") == Some("1")
+        || Info::parse(info).text("aof_last_bgrewrite_status") == Some("err");
+    is_unfinished && Info::parse(info).text("aof_base_size") == Some("0")
 }
 
 #[cfg(test)]

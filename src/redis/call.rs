@@ -147,6 +147,16 @@ impl Connection {
         Some(response)
     }
 
+    /// Finds out now whether the server of the last call takes digests, so that its next script can be short. This does not wait.
+    pub(crate) fn expect_repeat(&mut self, last: &CallRoute, key: &str, deadline: &Deadline) {
+        let Some(kept) = last.kept.as_ref().filter(|kept| !kept.is_asking) else { return };
+        let Some(socket) = self.connected.get_mut(&kept.node) else { return };
+        socket.scripts.expect_repeat();
+        if socket.scripts.send_probe(&mut socket.stream, key, deadline).is_err() {
+            self.connected.remove(&kept.node);
+        }
+    }
+
     /// Sends a command that checks the last call, which was about `key`. `None` unless one connection has carried all of that
     /// call and is kept.
     pub(crate) fn ask_again(

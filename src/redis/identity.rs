@@ -112,7 +112,7 @@ impl ServerId {
 
 impl ServerFacts {
     /// Takes the default sections of `INFO`, and `commandstats`.
-    pub(in crate::redis) fn read(info: Info<'_>) -> Self {
+    pub(in crate::redis) fn read(info: &Info<'_>) -> Self {
         let eviction_policy = info.eviction_policy().map(Arc::from);
         // Dragonfly has no run id, but its replication id is fixed when it starts.
         let Some(process) = info.text("run_id").or_else(|| info.text("master_replid")) else {
@@ -246,7 +246,7 @@ impl fmt::Display for ServerClaim {
     }
 }
 
-fn read_losses(info: Info<'_>) -> Option<Losses> {
+fn read_losses(info: &Info<'_>) -> Option<Losses> {
     const FLUSHES: [&str; 3] = ["flushall", "flushdb", "swapdb"];
 
     let evicted: u64 = match info.text("maxmemory_policy") {
@@ -261,7 +261,7 @@ fn read_losses(info: Info<'_>) -> Option<Losses> {
     Some(Losses(format!("{flushes}:{}:{evicted}", total(info, &FLUSHES, "usec")).into()))
 }
 
-fn total(info: Info<'_>, commands: &[&str], figure: &str) -> u64 {
+fn total(info: &Info<'_>, commands: &[&str], figure: &str) -> u64 {
     commands.iter().filter_map(|command| info.of_command(command, figure)).fold(0, u64::saturating_add)
 }
 

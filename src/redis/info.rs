@@ -2,46 +2,48 @@
 
 use std::str::FromStr;
 
-/// The text of one or more sections.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Info<'a>(pub(crate) &'a str);
+/// The fields of one or more sections, with their values.
+#[derive(Debug)]
+pub(crate) struct Info<'a>(Vec<(&'a str, &'a str)>);
 
 /// One line of the server's list of followers: a replica, a backup or a migration tool.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::redis) struct Follower<'a>(&'a str);
 
 impl<'a> Info<'a> {
-    pub(crate) fn text(self, field: &str) -> Option<&'a str> {
-        let mut lines =
-            self.0.match_indices(field).filter(|(at, _)| *at == 0 || self.0[..*at].ends_with('\n'));
-        lines.find_map(|(at, _)| self.0[at + field.len()..].strip_prefix(':')?.lines().next())
+    pub(crate) fn parse(text: &'a str) -> Self {
+        Self(text.lines().filter_map(|line| line.split_once(':')).collect())
     }
 
-    pub(crate) fn number<T: FromStr>(self, field: &str) -> Option<T> {
+    pub(crate) fn text(&self, field: &str) -> Option<&'a str> {
+        self.0.iter().find(|(name, _)| *name == field).map(|(_, value)| *value)
+    }
+
+    pub(crate) fn number<T: FromStr>(&self, field: &str) -> Option<T> {
         self.text(field)?.parse().ok()
     }
 
     /// The policy by which the server deletes keys when its memory is full. `None` if it deletes none, or does not say.
-    pub(crate) fn eviction_policy(self) -> Option<&'a str> {
+    pub(crate) fn eviction_policy(&self) -> Option<&'a str> {
         let has_limit = self.text("maxmemory") != Some("0");
         self.text("maxmemory_policy").filter(|policy| has_limit && *policy != "noeviction")
     }
 
     /// Whether the text has the section `commandstats`. That lists only the commands that were called.
-    pub(in crate::redis) fn counts_commands(self) -> bool {
-        self.0.contains("\ncmdstat_")
+    pub(in crate::redis) fn counts_commands(&self) -> bool {
+        self.0.iter().any(|(name, _)| name.starts_with("cmdstat_"))
     }
 
     /// A figure such as `calls`, for a command in lower case. `None` if it was never called.
-    pub(in crate::redis) fn of_command(self, command: &str, figure: &str) -> Option<u64> {
-        item(self.text(&format!("cmdstat_{command}"))?, figure)?.parse().ok()
+    pub(in crate::redis) fn of_command(&self, command: &str, figure: &str) -> Option<u64> {
+        let (_, figures) = self.0.iter().find(|(name, _)| name.strip_prefix("cmdstat_") == Some(command))?;
+        item(figures, figure)?.parse().ok()
     }
 
-    pub(in crate::redis) fn followers(self) -> impl Iterator<Item = Follower<'a>> {
-        self.0.lines().filter_map(|line| {
-            let (number, follower) = line.strip_prefix("slave")?.split_once(':')?;
-            number.parse::<u32>().is_ok().then_some(Follower(follower))
-        })
+    pub(in crate::redis) fn followers(&self) -> impl Iterator<Item = Follower<'a>> {
+        let is_follower =
+            |name: &str| name.strip_prefix("slave").is_some_and(|number| number.parse::<u32>().is_ok());
+        self.0.iter().filter(move |(name, _)| is_follower(name)).map(|(_, follower)| Follower(follower))
     }
 }
 
@@ -77,8 +79,9 @@ mod tests {
 
     #[test]
     fn a_field_is_found_only_by_its_whole_name() {
-        let info =
-            Info("role:master\r\nmaxmemory_policy:eviction\r\nused_maxmemory:1\r\nmaxmemory:2\r\nlast:x");
+        let info = Info::parse(
+            "role:master\r\nmaxmemory_policy:eviction\r\nused_maxmemory:1\r\nmaxmemory:2\r\nlast:x",
+        );
         assert_eq!(info.text("role"), Some("master"));
         assert_eq!(info.number("maxmemory"), Some(2));
         assert_eq!(info.text("last"), Some("x"));
@@ -93,7 +96,7 @@ mod tests {
             ("maxmemory:1\nmaxmemory_policy:eviction", Some("eviction")),
             ("maxmemory_policy:volatile-lru", Some("volatile-lru")),
         ] {
-            assert_eq!(Info(text).eviction_policy(), expected, "{text}");
+            assert_eq!(Info::parse(text).eviction_policy(), expected, "{text}");
         }
     }
 }

@@ -79,7 +79,7 @@ impl DataSetId {
     /// replica may have come back from another primary, where it has acknowledged another instance's lease.
     pub(crate) fn is_outdated_by(&self, stats: &str) -> bool {
         let syncs_then = self.0.split_once(':').map_or("0", |(_, syncs)| syncs);
-        let syncs_now = Info(stats).text("sync_full").unwrap_or("0");
+        let syncs_now = Info::parse(stats).text("sync_full").unwrap_or("0");
         syncs_now != syncs_then
     }
 }

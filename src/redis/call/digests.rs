@@ -87,6 +87,14 @@ impl SentScripts {
         None
     }
 
+    /// Makes the probe due before any script is repeated, unless its answer is known.
+    pub(in crate::redis) fn expect_repeat(&mut self) {
+        let known = locked(&self.shared.0);
+        if !known.is_supported && known.failed_probes == 0 && self.probe == ProbeState::None {
+            self.probe = ProbeState::Due;
+        }
+    }
+
     /// Learns from the results of the call in progress.
     pub(in crate::redis) fn note_results(&mut self, results: &[Result<Value, CallError>]) {
         let has_digest = mem::take(&mut self.has_digest);

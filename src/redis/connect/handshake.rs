@@ -74,7 +74,7 @@ impl Handshake<'_> {
             Value::ServerError(error) if !is_unavailable(&error) => return Err(self.refused("INFO", &error)),
             reply => redis::from_redis_value::<String>(reply).unwrap_or_default(),
         };
-        if Info(&info).text("run_id").is_some_and(|id| id != expected) {
+        if Info::parse(&info).text("run_id").is_some_and(|id| id != expected) {
             let what = "has just restarted, or is not the server that the Sentinels see at this address";
             return Err(self.error(ErrorClass::Transient, what));
         }

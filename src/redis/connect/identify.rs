@@ -103,7 +103,7 @@ impl ServerWatch {
     }
 
     /// Takes the socket's first answer. Returns whether another route may give a better one, and then chooses that.
-    fn reroutes(&mut self, facts: &ServerFacts, info: Info<'_>, replies: &[Value]) -> bool {
+    fn reroutes(&mut self, facts: &ServerFacts, info: &Info<'_>, replies: &[Value]) -> bool {
         let has_id = facts.id.is_some();
         self.route = match self.route {
             _ if self.sighting.is_some() || is_denial(replies) => return false,
@@ -185,7 +185,7 @@ impl Connector {
             // A refusal says nothing about the replicas.
             (ServerQuestion::Replicas, [Value::ServerError(_)]) => {}
             (ServerQuestion::Replicas, _) => {
-                self.note_replicas(&mut connected.watch, Info(&text_of(&replies)));
+                self.note_replicas(&mut connected.watch, &Info::parse(&text_of(&replies)));
             }
             // A renewal does not wait for other routes, and the reply to its `WAIT` may still be due.
             _ if connected.watch.claimed.is_some() && passing_refusal(&replies).is_none() => {
@@ -230,8 +230,9 @@ impl Connector {
     /// Records an answer, unless it is the socket's first and another route should be tried.
     fn note_sighting(&self, watch: &mut ServerWatch, replies: &[Value]) {
         let text = text_of(replies);
-        let mut facts = ServerFacts::read(Info(&text));
-        if watch.reroutes(&facts, Info(&text), replies) {
+        let info = Info::parse(&text);
+        let mut facts = ServerFacts::read(&info);
+        if watch.reroutes(&facts, &info, replies) {
             return;
         }
         if facts.id.as_ref().is_some_and(|id| watch.is_random(id)) {
@@ -243,10 +244,10 @@ impl Connector {
         watch.asked_at = Some(now);
         let is_unknown = first_code(replies) == Some(ErrorCode::UnknownCommand);
         watch.was_denied = is_denial(replies) || (is_unknown && watch.route == InfoRoute::DirectAfterAll);
-        self.note_replicas(watch, Info(&text));
+        self.note_replicas(watch, &info);
     }
 
-    fn note_replicas(&self, watch: &mut ServerWatch, info: Info<'_>) {
+    fn note_replicas(&self, watch: &mut ServerWatch, info: &Info<'_>) {
         let answering = info.followers().filter(|follower| follower.is_answering());
         let (replicas, tools): (Vec<_>, Vec<_>) = answering.partition(|follower| follower.is_replica());
         let id = watch.sighting.as_ref().and_then(|sighting| sighting.facts.id.as_ref());

@@ -117,7 +117,7 @@ impl ReplicaCount {
 
     /// Takes the text of `INFO replication`. Returns false if the server is a replica itself.
     pub(in crate::redis) fn note(&mut self, info: &str, now: Instant) -> bool {
-        let info = Info(info);
+        let info = Info::parse(info);
         if info.text("role") == Some("slave") {
             return false;
         }

@@ -16,7 +16,7 @@ fn ages(id: u64, keys: u64) -> Ages {
 }
 
 fn sight(text: &str, earlier: Option<&Sighting>, at: u64) -> Sighting {
-    Sighting::new(ServerFacts::read(Info(text)), earlier, second(at))
+    Sighting::new(ServerFacts::read(&Info::parse(text)), earlier, second(at))
 }
 
 fn without(field: &str) -> String {
@@ -49,7 +49,7 @@ fn the_uptime_counts_only_for_what_the_server_rules_out() {
 
 #[test]
 fn the_id_has_its_stored_form() {
-    let id = |text: &str| ServerFacts::read(Info(text)).id.map(|id| id.0.to_string());
+    let id = |text: &str| ServerFacts::read(&Info::parse(text)).id.map(|id| id.0.to_string());
     let promoted = format!("{HEALTHY}cmdstat_slaveof:calls=1,usec=2\r\ncmdstat_replicaof:calls=2,usec=2\r\n");
     assert_eq!(id(&promoted).as_deref(), Some("0123456789abcdef:0000000000000000:3"));
     assert_eq!(id("master_replid:fedcba").as_deref(), Some("fedcba::0"));

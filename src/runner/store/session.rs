@@ -84,7 +84,7 @@ impl Session<'_> {
                 return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
             }
         };
-        match Info(&info).eviction_policy() {
+        match Info::parse(&info).eviction_policy() {
             Some(policy) if !evicts_only_expiring_keys(policy) => Err(Error::new(
                 ErrorKind::Permanent,
                 format!(

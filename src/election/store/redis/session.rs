@@ -137,6 +137,13 @@ impl RedisSession {
         let results = self.require_primary(batch, results, began_at, &mut route, deadline);
         let results = self.require_same_address(batch, results, &mut route, deadline);
         self.record_sighting(batch, &results, began_at.elapsed(), &mut route, deadline);
+        if let [operation] = batch
+            && is_acquire(operation)
+            && matches!(results[..], [Ok(Answer::Held(_))])
+        {
+            // The next attempt may be a handover, which should not have to carry its script.
+            self.connection.expect_repeat(&route, operation.group.lease(), deadline);
+        }
         if suspects_failover {
             // The next call reconnects, which checks whether the server is still the primary.
             self.connection.disconnect();
