@@ -64,7 +64,7 @@ pub(crate) fn measure_handovers(quick: bool) {
 /// The handover to one follower, in programs that read channels, that log, and whose job waits in `interruptible`.
 pub(crate) fn measure_programs(quick: bool) {
     report::header(&["handover", "build", "p50 / p99, ms", "taskrunner's share of that"]);
-    let server = Server::start();
+    let server = crate::used_server::start();
     let (logs, blocks) = (("RUST_LOG", "info"), (BLOCKS, "1"));
     let programs = [
         ("callbacks only", &[][..]),

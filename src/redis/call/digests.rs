@@ -60,7 +60,7 @@ pub(in crate::redis) struct ScriptDigests(Mutex<KnownScripts>);
 
 #[derive(Default)]
 struct KnownScripts {
-    /// Comparing a text is much faster than hashing it again. A script is hashed when its digest is first sent.
+    /// Comparing a text is much faster than hashing it again. A script is hashed only once a repeat is due.
     scripts: Vec<(Box<[u8]>, Option<Digest>)>,
     is_supported: bool,
     failed_probes: u32,
@@ -87,9 +87,13 @@ impl SentScripts {
         None
     }
 
-    /// Makes the probe due before any script is repeated, unless its answer is known.
+    /// Hashes the scripts that were sent, and makes the probe due unless its answer is known.
     pub(in crate::redis) fn expect_repeat(&mut self) {
-        let known = locked(&self.shared.0);
+        let mut known = locked(&self.shared.0);
+        for number in &self.numbers {
+            let (text, digest) = &mut known.scripts[*number];
+            digest.get_or_insert_with(|| digest_of(text));
+        }
         if !known.is_supported && known.failed_probes == 0 && self.probe == ProbeState::None {
             self.probe = ProbeState::Due;
         }
