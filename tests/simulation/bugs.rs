@@ -427,7 +427,7 @@ impl Bug {
                 term.get_or_insert_default().data_set = here;
             }
             (Self::NewServerTrusted, _) => {
-                server.keys.server = server.claim.as_ref().and_then(|it| it.id.clone())
+                server.keys.server = server.claim.as_ref().and_then(|it| it.id.clone());
             }
             (Self::YoungServerTrusted, _) if server.keys.server.is_none() => {
                 server.age = ServerAge::Fixed(Duration::MAX);
@@ -454,7 +454,7 @@ impl Bug {
                     .keys
                     .created
                     .take()
-                    .map(|(at, _)| (at, server.claim.as_ref().and_then(|it| it.losses.clone())))
+                    .map(|(at, _)| (at, server.claim.as_ref().and_then(|it| it.losses.clone())));
             }
             (Self::EarlyLossIsAWin, LeaseScript::Acquire { .. }) if lease.is_none() => {
                 term.iter_mut().for_each(|term| term.until = None);
