@@ -43,6 +43,8 @@ pub(crate) enum ErrorCode {
     /// A script needs the ages that its [claim](super::ServerClaim) lacks.
     Undated,
     UnknownCommand,
+    /// A proxy such as Envoy cannot reach its server at the moment.
+    Upstream,
     /// Any other `ERR`.
     Generic,
     /// A code that is not listed here.
@@ -56,6 +58,8 @@ const PHRASES: &[(&str, ErrorCode)] = &[
     ("equal or smaller", ErrorCode::IdTooSmall),
     ("no such key", ErrorCode::NoSuchKey),
     ("unknown command", ErrorCode::UnknownCommand),
+    // "upstream failure" and "no upstream host".
+    ("upstream", ErrorCode::Upstream),
 ];
 
 impl ErrorCode {
@@ -77,7 +81,8 @@ impl ErrorCode {
             true => details.split_whitespace().find_map(|word| Self::named(word.trim_start_matches('-'))),
             false => Self::named(first_word),
         };
-        let by_phrase = || PHRASES.iter().find(|(phrase, _)| details.contains(phrase)).map(|(_, code)| *code);
+        let text = format!("{first_word} {details}");
+        let by_phrase = || PHRASES.iter().find(|(phrase, _)| text.contains(phrase)).map(|(_, code)| *code);
 
         match named.or_else(by_phrase) {
             Some(Self::NoPermission) if details.contains(" key") => Self::NoKeyPermission,

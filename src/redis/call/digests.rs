@@ -3,9 +3,11 @@
 //! So a restart or a failover costs no extra round trip, and the user needs no permission to load scripts.
 //!
 //! `EVALSHA` is optional: the minimal ACL and some proxies refuse it, each in its own way. So the first script that is
-//! repeated goes in full once more, and a harmless probe follows its reply. Digests are used once a probe is answered with
-//! `NOSCRIPT`. If a call with a digest fails for any other reason, scripts go in full until the next probe is answered,
-//! unless the error shows that the server has accepted the call.
+//! repeated goes in full once more, and a harmless probe follows its reply. A caller that expects a repeat can probe earlier.
+//! Digests are used once a probe is answered with `NOSCRIPT`.
+//!
+//! If a call with a digest fails for any other reason, scripts go in full until the next probe is answered, unless the
+//! error shows that the server has accepted the call.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -87,7 +89,7 @@ impl SentScripts {
         None
     }
 
-    /// Hashes the scripts that were sent, and makes the probe due unless its answer is known.
+    /// Hashes the scripts that were sent, and makes the probe due unless one has been answered.
     pub(in crate::redis) fn expect_repeat(&mut self) {
         let mut known = locked(&self.shared.0);
         for number in &self.numbers {

@@ -296,13 +296,9 @@ fn text_of(replies: &[Value]) -> String {
 
 /// A refusal such as `BUSY`, which does not mean that the server hides anything.
 fn passing_refusal(replies: &[Value]) -> Option<&ServerError> {
-    use ErrorCode::{Busy, Loading, MasterDown, NoAuth};
+    use ErrorCode::{Busy, Loading, MasterDown, NoAuth, Upstream};
 
-    // Envoy says "upstream failure" or "no upstream host" while its server is away.
-    let is_passing = |error: &ServerError| {
-        matches!(ErrorCode::of(error), Busy | Loading | MasterDown | NoAuth)
-            || error.to_string().contains("upstream")
-    };
+    let is_passing = |error| matches!(ErrorCode::of(error), Busy | Loading | MasterDown | NoAuth | Upstream);
     replies.iter().find_map(|reply| match reply {
         Value::ServerError(error) if is_passing(error) => Some(error),
         _ => None,

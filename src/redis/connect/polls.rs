@@ -348,7 +348,7 @@ impl Handshake<'_> {
                     server,
                     epoch: epoch.unwrap_or_default(),
                     replicas,
-                    tools: 0,
+                    tools: None,
                     peers,
                 })
                 .ok_or_else(|| self.error(ErrorClass::Transient, "gave an invalid address for the primary")),

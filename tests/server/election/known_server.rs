@@ -93,6 +93,14 @@ fn a_process_without_info_wins_an_existing_record_at_once() {
 }
 
 #[test]
+fn a_users_name_in_a_denial_is_not_taken_for_the_error_of_a_proxy() {
+    let server = Server::start();
+    lead_and_stop(&server);
+    set_user(&server, "upstream", &["~*", "&*", "+@all", "-@dangerous"]);
+    assert!(!has_to_wait(open(&format!("redis://upstream:upstream@{}", server.address())), "job"));
+}
+
+#[test]
 #[ignore = "slow"]
 fn only_the_first_new_group_waits_after_a_flush_or_a_promotion() {
     let cases: [fn(&Server) -> RedisStore; 4] = [

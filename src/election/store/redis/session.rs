@@ -56,7 +56,7 @@ struct FirstExchange<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Deferral {
     BeforeDating,
-    AfterDating,
+    DatedAt(Instant),
 }
 
 impl Session for RedisSession {
@@ -163,8 +163,11 @@ impl RedisSession {
             return (Vec::new(), None, CallRoute::default());
         }
         let deferral = self.deferral.take_if(|_| batch.iter().any(is_acquire));
-        let ages =
-            if deferral == Some(Deferral::AfterDating) { ClaimedAges::Always } else { first_ages(batch) };
+        let ages = match deferral {
+            // After a pause, the server has to be asked again.
+            Some(Deferral::DatedAt(at)) if at.elapsed() < deadline.at().time_left() => ClaimedAges::Always,
+            _ => first_ages(batch),
+        };
         let request = self.request(batch, ages).then_asking(self.question_after(batch));
         let sent_at = Instant::now();
         let Response { replies, mut wait, change, mut route, .. } =

@@ -38,7 +38,7 @@ pub(super) struct Survey {
 struct ToolCount {
     server: Address,
     listed: Option<u32>,
-    tools: u32,
+    tools: Option<u32>,
 }
 
 /// The thread that tries the candidates, and keeps one poller running for each member.
@@ -55,15 +55,11 @@ impl Survey {
     }
 
     pub(super) fn with_tools(&self, vote: &Vote) -> Vote {
-        Vote { tools: self.tools_of(vote).unwrap_or(0), ..vote.clone() }
+        Vote { tools: self.count_for(vote).and_then(|count| count.tools), ..vote.clone() }
     }
 
-    fn tools_of(&self, vote: &Vote) -> Option<u32> {
-        let count = self
-            .tools
-            .as_ref()
-            .filter(|count| count.server == vote.server && count.listed == vote.replicas)?;
-        Some(count.tools)
+    fn count_for(&self, vote: &Vote) -> Option<&ToolCount> {
+        self.tools.as_ref().filter(|count| count.server == vote.server && count.listed == vote.replicas)
     }
 }
 
@@ -80,7 +76,7 @@ impl PolledSentinel {
         let listed = vote.peers.map(|peers| peers.listed);
         let is_due = survey.next_listing.is_none_or(|(at, last)| at <= now || last != listed);
         let needs_peers = is_due && self.sentinels.needs_listing(vote);
-        let needs_tools = survey.tools_of(vote).is_none() && self.lists_unseen_followers(vote);
+        let needs_tools = survey.count_for(vote).is_none() && self.lists_unseen_followers(vote);
         let Some(stream) = kept.take_if(|_| needs_peers || needs_tools) else { return Ok(()) };
 
         let mut handshake = self.connector.handshake(&self.server, stream, deadline);
@@ -204,14 +200,14 @@ impl Handshake<'_> {
             .map(|id| Listing { id: id.to_owned(), peers: entries.into_iter().filter_map(peer).collect() }))
     }
 
-    /// How many of the `listed` followers have no port. Zero if the Sentinel refuses its list, or that has changed.
-    fn count_tools(&mut self, primary: &str, listed: Option<u32>) -> Result<u32, CallError> {
+    /// How many of the `listed` followers have no port. `None` if the Sentinel refuses its list, or that has changed.
+    fn count_tools(&mut self, primary: &str, listed: Option<u32>) -> Result<Option<u32>, CallError> {
         let replies = self.exchange_lists(&[cmd("SENTINEL").arg("REPLICAS").arg(primary).take()])?;
         Ok(match &replies[..] {
             [Value::Array(entries)] if u32::try_from(entries.len()).ok() == listed => {
-                entries.iter().filter(|entry| field(entry, "port") == Some("0")).count() as u32
+                Some(entries.iter().filter(|entry| field(entry, "port") == Some("0")).count() as u32)
             }
-            _ => 0,
+            _ => None,
         })
     }
 

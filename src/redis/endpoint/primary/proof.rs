@@ -90,7 +90,12 @@ pub(in crate::redis) fn judge(
     match times.into_iter().nth_back(needed(namings, in_url) - 1) {
         Some(at) if at >= since => SentinelProof::NamedAt(at),
         _ => {
-            let counts = of_server().filter_map(|it| Some((it.vote.replicas?, it.vote.tools)));
+            // A Sentinel that has not counted its tools is taken to have those of the others with as many followers.
+            let tools_among = |listed| {
+                of_server().filter(|it| it.vote.replicas == listed).filter_map(|it| it.vote.tools).min()
+            };
+            let counts = of_server()
+                .filter_map(|it| Some((it.vote.replicas?, tools_among(it.vote.replicas).unwrap_or(0))));
             let (listed, tools) = counts
                 .max_by_key(|&(listed, tools)| (listed.saturating_sub(tools), tools))
                 .unwrap_or_default();
@@ -120,7 +125,7 @@ mod tests {
                     run_id,
                     replicas: Some(replicas),
                     is_failing_over: false,
-                    tools: 0,
+                    tools: None,
                     peers: None,
                 },
                 asked_at: at(millis),
@@ -138,6 +143,13 @@ mod tests {
             ("no replica", vec![named("a", 9, 0), named("a", 9, 0), None], missing(0)),
         ] {
             assert_eq!(judge(&namings, namings.len(), &server("a"), at(10)), expected, "{case}");
+        }
+
+        for (counted, tools) in [([Some(1), None], 1), ([Some(1), Some(0)], 0)] {
+            let mut namings = [named("a", 9, 2), named("a", 9, 2), None];
+            namings.iter_mut().flatten().zip(counted).for_each(|(naming, tools)| naming.vote.tools = tools);
+            let expected = Missing(ListedReplicas { listed: 2, tools, is_complete: false });
+            assert_eq!(judge(&namings, 3, &server("a"), at(10)), expected, "{counted:?} tools");
         }
 
         // The URL has one Sentinel, and one more was learned.

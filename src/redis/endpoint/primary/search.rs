@@ -220,7 +220,7 @@ mod tests {
                 run_id: None,
                 replicas: None,
                 is_failing_over: false,
-                tools: 0,
+                tools: None,
                 peers: None,
             };
             choice.record(0, PollResult::Named { vote, is_same_connection: false }, at(0));

@@ -23,8 +23,8 @@ pub(in crate::redis) struct Vote {
     pub(in crate::redis) run_id: Option<String>,
     /// How many replicas it lists, whether or not they are up. `None` if the ACL hides that.
     pub(in crate::redis) replicas: Option<u32>,
-    /// How many of those are known to be tools, such as a backup.
-    pub(in crate::redis) tools: u32,
+    /// How many of those are tools, such as a backup. `None` if it has not told that.
+    pub(in crate::redis) tools: Option<u32>,
     /// Whether this Sentinel has begun to replace the server. The others do not know of that.
     pub(in crate::redis) is_failing_over: bool,
     /// `None` if the ACL hides them.
@@ -423,7 +423,7 @@ mod tests {
                 run_id: None,
                 replicas: None,
                 is_failing_over: false,
-                tools: 0,
+                tools: None,
                 peers: None,
             },
             is_same_connection: false,
@@ -452,7 +452,7 @@ mod tests {
             let vote = Vote {
                 replicas: None,
                 is_failing_over: false,
-                tools: 0,
+                tools: None,
                 peers: None,
                 server: Address::Tcp { host: "redis".to_owned(), port },
                 epoch: port.into(),

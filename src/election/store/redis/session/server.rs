@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Deferral, FirstExchange, RedisSession, Replies, is_acquire, is_win};
+use crate::base::Instant;
 use crate::base::log::{self, WarnOnce};
 use crate::election::model::{Answer, HeldLease, LeaseOperation, LeaseScript};
 use crate::election::store::evaluation::Evaluation;
@@ -124,7 +125,7 @@ impl RedisSession {
         }
         self.connection.share_sighting(route, &self.server_record, deadline)?;
         if lacks_time(ROUND_TRIPS_OF_A_WIN) {
-            self.deferral = Some(Deferral::AfterDating);
+            self.deferral = Some(Deferral::DatedAt(Instant::now()));
             return Ok(None);
         }
 

@@ -139,7 +139,7 @@ impl Site {
             run_id,
             replicas: None,
             is_failing_over: false,
-            tools: 0,
+            tools: None,
             peers: None,
         }
     }
