@@ -149,7 +149,9 @@ impl Connection {
 
     /// Finds out now whether the server of the last call takes digests, so that its next script can be short. This does not wait.
     pub(crate) fn expect_repeat(&mut self, last: &CallRoute, key: &str, deadline: &Deadline) {
-        let Some(kept) = last.kept.as_ref().filter(|kept| !kept.is_asking) else { return };
+        // Without time left, the probe would fail and close a healthy socket.
+        let may_probe = |kept: &&Route| !kept.is_asking && deadline.remaining().is_some();
+        let Some(kept) = last.kept.as_ref().filter(may_probe) else { return };
         let Some(socket) = self.connected.get_mut(&kept.node) else { return };
         socket.scripts.expect_repeat();
         if socket.scripts.send_probe(&mut socket.stream, key, deadline).is_err() {

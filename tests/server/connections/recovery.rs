@@ -74,7 +74,7 @@ fn after_each_freeze_one_of_three_leads_and_there_are_no_more_threads() {
         };
         let mut token = leader(0);
         // The threads for release notifications start and set their names a little later.
-        let threads = ["tr-driver", "tr-io", "tr-releases"].map(|name| [name; 3]).concat();
+        let threads = [&["tr-driver"; 3][..], &["tr-io"; 3], &["tr-lead"], &["tr-releases"; 3]].concat();
         let expect_threads = || {
             eventually(CAP, || match our_threads() {
                 now if now == threads => Ok(()),
