@@ -133,7 +133,7 @@ mod tests {
                 run_id: None,
                 replicas: None,
                 is_failing_over: false,
-                tools: 0,
+                tools: None,
                 peers: None,
             },
             is_same_connection: true,

@@ -103,7 +103,7 @@ mod tests {
             run_id: None,
             replicas: None,
             is_failing_over: false,
-            tools: 0,
+            tools: None,
             peers: None,
         };
         let named = |port| PollResult::Named { vote: vote(port), is_same_connection: true };
