@@ -30,11 +30,12 @@ pub(crate) use call::attempt::Reply;
 #[cfg(feature = "runner")]
 pub(crate) use call::changes::{Generation, ServerChanges};
 #[cfg(feature = "runner")]
-pub(crate) use call::confirm::{CONFIRMATION_LIMIT, Demand, Unconfirmed};
+pub(crate) use call::confirm::{CONFIRMATION_LIMIT, Demand, Written};
 pub(crate) use call::connection::Connection;
-pub(crate) use call::request::Request;
 #[cfg(feature = "runner")]
-pub(crate) use call::request::Wait;
+pub(crate) use call::repeat::{Repeat, Round, repeat_until_confirmed};
+pub(crate) use call::request::Request;
+pub(crate) use call::wait::{Acknowledgements, Wait};
 pub(crate) use call::{CallRoute, Response};
 pub(crate) use connect::identify::ServerQuestion;
 pub(crate) use connect::lookup::{Lookups, Resolver};

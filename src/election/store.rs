@@ -119,14 +119,14 @@ pub trait Session: Send {
         self.execute(&[operation], deadline).pop().expect("one result for each operation")
     }
 
-    /// Executes an operation that may be repeated, and waits until the replicas have its writes. That wait comes on top
+    /// Executes operations that may be repeated, and waits until the replicas have their writes. That wait comes on top
     /// of `limit`.
     fn execute_confirmed(
         &mut self,
-        operation: &LeaseOperation,
+        batch: &[LeaseOperation],
         limit: Duration,
-    ) -> Result<Answer, CallError> {
-        self.execute_one(operation.clone(), &Deadline::new(Instant::now() + limit, &self.waker()))
+    ) -> Vec<Result<Answer, CallError>> {
+        self.execute(batch, &Deadline::new(Instant::now() + limit, &self.waker()))
     }
 
     /// Wakes this session's thread when a deadline is shortened.

@@ -1,7 +1,10 @@
 //! Calls: sending a request to the right server, until each command has its reply.
 //!
 //! An exchange ([`connection`]) writes once and reads once, and [`resend::decide`] says what is sent again. A [`Call`] joins
-//! the two. Nothing else resends.
+//! the two. It resends only what has not been executed.
+//!
+//! A *confirmed* write also waits until the replicas have it ([`confirm`]). Only [`repeat`] sends one again that may have been
+//! executed, and only as far as its caller allows.
 //!
 //! If an idle socket turns out to be closed before anything was written, the exchange opens a new one.
 
@@ -11,6 +14,7 @@ pub(super) mod confirm;
 pub(super) mod connection;
 pub(super) mod digests;
 mod progress;
+pub(super) mod repeat;
 pub(super) mod request;
 pub(super) mod resend;
 mod seeds;
@@ -18,6 +22,7 @@ mod server;
 pub(super) mod size_limit;
 #[cfg(feature = "runner")]
 mod together;
+pub(super) mod wait;
 
 use std::ops::ControlFlow;
 
@@ -26,7 +31,8 @@ use redis::Cmd;
 use self::attempt::{Reply, Route};
 use self::connection::{Connection, Sent};
 use self::progress::Call;
-use self::request::{Pipeline, Request, Wait};
+use self::request::{Pipeline, Request};
+use self::wait::{Acknowledgements, Wait, acknowledgements};
 use super::deadline::Deadline;
 use super::endpoint::Topology;
 use super::endpoint::cluster::Redirect;
@@ -39,7 +45,9 @@ pub(crate) struct Response {
     /// One for each command.
     pub(crate) replies: Vec<Reply>,
     /// The reply to `WAIT`, unless the server refused all commands.
-    pub(crate) wait: Option<Reply>,
+    pub(crate) wait: Option<Acknowledgements>,
+    /// The reply to `INFO replication`, if the wait has asked for it.
+    listing: Option<Reply>,
     /// What has happened to the server since the request's claim. `None` unless it was asked after each command.
     pub(crate) change: Option<ServerChange>,
     /// What the server has last said about itself, if the request has asked that.
@@ -61,10 +69,6 @@ pub(crate) struct CallRoute {
     is_split: bool,
 }
 
-/// A request on its way. `None` on a cluster, where it is sent later.
-#[cfg(feature = "runner")]
-pub(crate) struct SentRequest(Option<Sent>);
-
 impl Connection {
     /// [`call_and_wait`](Self::call_and_wait) without a wait.
     pub(crate) fn call(&mut self, request: &Request, deadline: &Deadline) -> Vec<Reply> {
@@ -74,39 +78,52 @@ impl Connection {
     /// Executes the commands in their order, and returns a reply to each, by the deadline. A command whose outcome is unknown is
     /// never sent twice.
     ///
-    /// `wait` is sent behind the commands: Redis' WAIT, which is about what came before it on the connection.
+    /// `wait` is sent behind the commands, and concerns all that came before it on the connection.
     pub(crate) fn call_and_wait(
         &mut self,
         request: &Request,
-        wait: Option<&Cmd>,
-        deadline: &Deadline,
-    ) -> Response {
-        self.complete(request, wait.map(Wait::from), self.route_for(request), None, deadline)
-    }
-
-    /// The first half of a [`call_and_wait`](Self::call_and_wait): sends the commands, and does not wait for the replies.
-    #[cfg(feature = "runner")]
-    pub(crate) fn begin(
-        &mut self,
-        request: &Request,
-        wait: Option<&Cmd>,
-        deadline: &Deadline,
-    ) -> SentRequest {
-        let is_cluster = self.connector.endpoint.is_cluster();
-        let pipeline = Pipeline { request, pending: &request.positions(), wait: wait.map(Wait::from) };
-        SentRequest((!is_cluster).then(|| self.send(&Route::default(), pipeline, deadline)))
-    }
-
-    /// The second half, for the same `wait`: receives the replies.
-    #[cfg(feature = "runner")]
-    pub(crate) fn finish(
-        &mut self,
-        request: &Request,
         wait: Option<Wait<'_>>,
-        sent: SentRequest,
         deadline: &Deadline,
     ) -> Response {
-        self.complete(request, wait, self.route_for(request), sent.0, deadline)
+        self.complete(request, wait, self.route_for(request), None, deadline)
+    }
+
+    /// The first half of a call: sends the commands, and does not wait for the replies. On a cluster it sends nothing.
+    /// [`complete`](Self::complete) is the second half.
+    fn begin(&mut self, request: &Request, wait: Option<Wait<'_>>, deadline: &Deadline) -> Option<Sent> {
+        let pipeline = Pipeline { request, pending: &request.positions(), wait };
+        (!self.connector.endpoint.is_cluster()).then(|| self.send(&Route::default(), pipeline, deadline))
+    }
+
+    #[cfg(test)]
+    pub(super) fn call_in_halves(&mut self, request: &Request, deadline: &Deadline) -> Response {
+        let sent = self.begin(request, None, deadline);
+        self.complete(request, None, self.route_for(request), sent, deadline)
+    }
+
+    /// Waits for the replicas of the server that has this key, over any connection.
+    pub(crate) fn wait(
+        &mut self,
+        key: &str,
+        wait: Wait<'_>,
+        deadline: &Deadline,
+    ) -> Option<Acknowledgements> {
+        self.call(&Request::about(key).with(wait.commands()), deadline).pop().map(acknowledgements)
+    }
+
+    /// Waits for the replicas to have the last call, which was about `key`. `None` unless one connection has carried all of
+    /// that call and is kept.
+    pub(crate) fn wait_again(
+        &mut self,
+        last: &mut CallRoute,
+        key: &str,
+        wait: Wait<'_>,
+        deadline: &Deadline,
+    ) -> Option<Acknowledgements> {
+        if last.is_split {
+            return None;
+        }
+        self.call_again_and_wait(last, &Request::about(key), Some(wait), deadline)?.wait
     }
 
     /// Sends a command without a key to the node that `CLUSTER SLOTS` has named, and to no other. An empty host stands
@@ -139,10 +156,10 @@ impl Connection {
         &mut self,
         last: &mut CallRoute,
         request: &Request,
-        wait: Option<&Cmd>,
+        wait: Option<Wait<'_>>,
         deadline: &Deadline,
     ) -> Option<Response> {
-        let mut response = self.complete(request, wait.map(Wait::from), last.kept.take()?, None, deadline);
+        let mut response = self.complete(request, wait, last.kept.take()?, None, deadline);
         last.kept = response.route.kept.take();
         Some(response)
     }

@@ -266,6 +266,12 @@ impl Endpoint {
         matches!(&self.topology, Topology::Sentinel(sentinels) if sentinels.hide_replicas())
     }
 
+    /// Whether a write may have been waiting for a replica at this time or later.
+    #[cfg(feature = "runner")]
+    pub(crate) fn has_awaited_replicas_since(&self, time: crate::base::Instant) -> bool {
+        self.replicas.were_awaited_since(time)
+    }
+
     /// Whether the URL says that the server's data is disposable.
     pub(crate) fn is_ephemeral(&self) -> bool {
         self.server.is_ephemeral

@@ -61,6 +61,11 @@ impl Follower<'_> {
     pub(in crate::redis) fn is_replica(self) -> bool {
         self.number("port") != Some(0)
     }
+
+    /// Redis Enterprise lists such a follower, whether or not the database has a replica.
+    pub(in crate::redis) fn is_placeholder(self) -> bool {
+        item(self.0, "ip") == Some("0.0.0.0") && !self.is_replica()
+    }
 }
 
 /// Whether this policy evicts only keys that have an expiry. An unfamiliar one, such as Dragonfly's, may evict any.

@@ -557,6 +557,27 @@ fn in_the_library_only_base_os_knows_the_system() {
 }
 
 #[test]
+fn one_file_builds_the_wait_for_replicas_and_one_asks_whether_the_primary_has_moved() {
+    let modules = Modules::of_library();
+    let builds_wait = |module: &&ModulePath| {
+        let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").join(module.join("/") + ".rs");
+        let source = fs::read_to_string(path).unwrap_or_default();
+        source.split("#[cfg(test)]\nmod tests {").next().is_some_and(|code| code.contains("\"WAIT\").arg"))
+    };
+    // `check` only tries whether the command is allowed.
+    assert_eq!(
+        Vec::from_iter(modules.files.keys().filter(builds_wait).map(|module| module.join("::"))),
+        ["election::store::redis::probe", "redis::call::wait"]
+    );
+
+    let asks_for_moves = |(_, names): &(&ModulePath, &BTreeSet<String>)| names.contains("have_left");
+    assert_eq!(
+        Vec::from_iter(modules.names.iter().filter(asks_for_moves).map(|(module, _)| module.join("::"))),
+        ["redis::call::confirm", "redis::endpoint::sentinel"]
+    );
+}
+
+#[test]
 fn there_is_one_clock() {
     let modules = Modules::of_library();
     let is_other_clock = |import: &Import| {

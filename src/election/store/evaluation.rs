@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::base::millis;
 use crate::election::model::{Answer, FollowUpScript, LeaseOperation, ScriptReply};
-use crate::redis::{CallError, Outcome};
+use crate::redis::{CallError, Outcome, Wait};
 
 /// A request waits for acknowledgements by replicas for at most this part of the ttl, an eighth.
 const REPLICA_WAIT_PART: u32 = 8;
@@ -35,6 +35,12 @@ impl ReplicaWait {
         let limit = (ttl / REPLICA_WAIT_PART).min(LONGEST_REPLICA_WAIT);
         // `WAIT` takes whole milliseconds, and would wait forever with 0.
         Self { replicas, limit: Duration::from_millis(millis(limit).max(1)) }
+    }
+}
+
+impl From<ReplicaWait> for Wait<'_> {
+    fn from(wait: ReplicaWait) -> Self {
+        Self::new(wait.replicas, wait.limit)
     }
 }
 

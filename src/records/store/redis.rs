@@ -462,8 +462,10 @@ impl RedisRecords {
     fn call_confirmed<T: FromRedisValue>(&mut self, key: &str, command: &Cmd) -> Result<T, CallError> {
         // A wait that the deadline cut short would never give up on a dead replica.
         let deadline = self.deadline;
-        let reply =
-            self.connection_mut().call_confirmed(key, command, || deadline.time_left().min(CALL_LIMIT));
+        let reply = self
+            .connection_mut()
+            .write_repeatable(key, &[command], || deadline.time_left().min(CALL_LIMIT))
+            .remove(0);
         self.parse(reply)
     }
 

@@ -4,6 +4,7 @@ use redis::Value;
 
 use super::digests::refuses_digest;
 use super::size_limit;
+use super::wait::{Acknowledgements, fewer_replicas};
 use crate::redis::endpoint::cluster::Redirect;
 use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, ErrorClass, Outcome};
@@ -36,7 +37,9 @@ pub(super) struct Attempt {
     pub(super) address: Option<Address>,
     /// For each command its reply, or why none came.
     pub(super) results: Vec<RawReply>,
-    pub(super) wait: Option<Reply>,
+    pub(super) wait: Option<Acknowledgements>,
+    /// The reply to `INFO replication`, if the wait has asked for it.
+    pub(super) listing: Option<Reply>,
     /// See [`Response::change`](super::Response::change).
     pub(super) change: Option<ServerChange>,
     /// The route over the same connection, if that is kept.
@@ -50,7 +53,7 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    pub(super) fn new(address: Address, results: Vec<RawReply>, wait: Option<Reply>) -> Self {
+    pub(super) fn new(address: Address, results: Vec<RawReply>, wait: Option<Acknowledgements>) -> Self {
         Self { address: Some(address), results, wait, ..Self::default() }
     }
 
@@ -72,6 +75,7 @@ impl Attempt {
             address: self.address.clone(),
             results: self.results.drain(..count).collect(),
             wait: None,
+            listing: None,
             change: None,
             kept: self.kept.clone(),
             has_new_user: self.has_new_user,
@@ -149,13 +153,4 @@ pub(super) fn is_denied(result: &RawReply) -> bool {
 /// Whether the ACL has refused the command itself. A script that is refused one of its commands may have written before.
 pub(super) fn is_denied_unexecuted(result: &RawReply) -> bool {
     matches!(result, Ok(Value::ServerError(error)) if error.code() == "NOPERM")
-}
-
-/// Of two replies to WAIT, the one with fewer replicas: each is about the commands that were executed before it.
-pub(super) fn fewer_replicas(one: Option<Reply>, two: Option<Reply>) -> Option<Reply> {
-    match (one, two) {
-        (Some(Ok(Value::Int(one))), Some(Ok(Value::Int(two)))) => Some(Ok(Value::Int(one.min(two)))),
-        (Some(Err(error)), _) | (_, Some(Err(error))) => Some(Err(error)),
-        (one, two) => two.or(one),
-    }
 }

@@ -1,25 +1,24 @@
 //! Confirming a write: waiting until the replicas have it. [`replicas`](crate::redis::endpoint::replicas) decides for how many.
 //!
-//! A *question* follows the write in its round trip: a brief `WAIT`, or `INFO` if the replicas have to be counted. There is
-//! none while a server is known to have no replica. Any further command uses the write's connection, since `WAIT` concerns that.
+//! A brief [`Wait`] follows the write in its round trip, unless the server is known to have no replica. Any further one uses the
+//! write's connection, since `WAIT` concerns that.
 
 use std::time::Duration;
-
-use redis::{Cmd, Value, cmd};
 
 use super::attempt::Reply;
 use super::connection::Connection;
 use super::request::Request;
+use super::wait::{Acknowledgements, Wait};
 use super::{CallRoute, Response};
-use crate::base::{Instant, log, millis};
+use crate::base::{Instant, log};
 use crate::redis::deadline::Deadline;
-#[cfg(feature = "runner")]
-use crate::redis::endpoint::Endpoint;
 use crate::redis::endpoint::Topology;
-use crate::redis::endpoint::replicas::{Progress, REPLICA_WAIT, Step};
+use crate::redis::endpoint::replicas::{Plan, Position, Progress, REPLICA_WAIT, ReplicaCount, Step};
+use crate::redis::endpoint::sentinel::Sentinels;
 use crate::redis::endpoint::server::Address;
 use crate::redis::error::{CallError, ErrorClass, Outcome};
 use crate::redis::error_code::ErrorCode;
+use crate::redis::info::Info;
 
 /// The time limit of the first `WAIT`. Its reply is read even if the write was refused, so it must not take long.
 const BRIEF_WAIT: Duration = Duration::from_millis(100);
@@ -28,305 +27,424 @@ const LATE_WAIT: Duration = Duration::from_millis(500);
 /// The longest time from a write's reply to its confirmation.
 pub(crate) const CONFIRMATION_LIMIT: Duration = REPLICA_WAIT.saturating_add(LATE_WAIT);
 
-/// Replicas that the user demands, whether or not they are in sync.
+/// What a write needs besides the replicas that are in sync.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Demand {
+    /// How many replicas must have it, even if fewer are in sync. They get most of the time until `end`.
     pub(crate) replicas: u32,
-    /// The end of the call limit. They get most of the time until then.
-    pub(crate) until: Instant,
+    /// When its reply is due. The wait for replicas comes on top.
+    pub(crate) end: Instant,
 }
 
-impl Demand {
-    const NONE: Self = Self { replicas: 0, until: Instant::NEVER };
+/// The result of a write.
+#[derive(Default)]
+pub(crate) struct Written {
+    pub(crate) response: Response,
+    pub(super) unconfirmed: Option<Unconfirmed>,
+    /// How long it has waited for replicas after its round trip.
+    #[cfg_attr(
+        not(feature = "runner"),
+        allow(dead_code, reason = "only the task queue extends its deadlines")
+    )]
+    pub(crate) waited: Duration,
 }
 
 /// Why a write may be lost.
 #[derive(Clone, Debug)]
-pub(crate) struct Unconfirmed {
+pub(super) struct Unconfirmed {
     /// Its outcome is unknown.
-    pub(crate) error: CallError,
-    /// The Sentinels name another primary now, which probably lacks the write.
-    pub(crate) has_moved: bool,
+    pub(super) error: CallError,
+    /// The Sentinels name another primary now, which does not have all of it.
+    pub(super) has_moved: bool,
+}
+
+impl From<Response> for Written {
+    /// A response that waits for nothing.
+    fn from(response: Response) -> Self {
+        Self { response, ..Self::default() }
+    }
 }
 
 #[cfg(feature = "runner")]
-impl Endpoint {
-    /// Whether a write may have been waiting for a replica at this time or later.
-    pub(crate) fn has_awaited_replicas_since(&self, time: Instant) -> bool {
-        self.replicas.were_awaited_since(time)
+impl Written {
+    /// The response, in which each success is an error unless the replicas have it.
+    pub(crate) fn into_response(mut self) -> Response {
+        if let Some(Unconfirmed { error, .. }) = self.unconfirmed {
+            for reply in self.response.replies.iter_mut().filter(|reply| reply.is_ok()) {
+                *reply = Err(error.clone());
+            }
+        }
+        self.response
     }
 }
 
 impl Connection {
-    /// Executes a write that may be repeated, and waits until the replicas have it. If the primary moves meanwhile, it is sent
-    /// there. `write_limit` gives each attempt its time, and the wait comes on top of that.
-    pub(crate) fn call_confirmed(
+    /// Executes a request once, and waits until the replicas have it, but not beyond `whole`. `meanwhile` runs while the server
+    /// works, and its time does not count.
+    pub(crate) fn write(
         &mut self,
-        key: &str,
-        command: &Cmd,
-        write_limit: impl Fn() -> Duration,
-    ) -> Reply {
-        let request = Request::one(key, command);
-        let mut may_repeat = true;
-        loop {
-            let limit = write_limit();
-            let whole = Deadline::new(Instant::now() + limit + CONFIRMATION_LIMIT, &self.waker());
-            let question = self.question_for(&request, 0);
-            let mut response = self.call_and_wait(&request, question.as_ref(), &whole.at_most(limit));
-            let result = match response.replies[0].clone() {
-                Ok(value) => self.confirm(key, &mut response, Demand::NONE, &whole).map(|()| value),
-                Err(error) if may_repeat => return Err(error),
-                Err(error) => return Err(error.with_outcome(Outcome::Unknown)),
-            };
-            match result {
-                Err(Unconfirmed { has_moved: true, .. }) if may_repeat => may_repeat = false,
-                result => return result.map_err(|unconfirmed| unconfirmed.error),
-            }
-        }
+        request: &Request,
+        demand: Demand,
+        whole: &Deadline,
+        meanwhile: impl FnOnce(),
+    ) -> Written {
+        let wait = self.wait_after(request, demand);
+        let sent = self.begin(request, wait, &whole.at_most(demand.end.time_left()));
+        let limit = demand.end.time_left();
+        meanwhile();
+
+        let demand = Demand { end: Instant::now() + limit, ..demand };
+        let confirmation = whole.at_most(limit + CONFIRMATION_LIMIT);
+        let wait = wait.map(|wait| Wait { own_deadline: Some(&confirmation), ..wait });
+        let response = self.complete(request, wait, self.route_for(request), sent, &whole.at_most(limit));
+        self.confirm(&request.key, response, Limits { demand, limit, deadline: &confirmation })
     }
 
-    /// The question to send behind this write.
-    pub(crate) fn question_for(&self, request: &Request, demanded: u32) -> Option<Cmd> {
-        let endpoint = &self.connector.endpoint;
+    /// Like [`write`](Self::write) for requests that [share their round trips](Self::call_together). They also share one wait
+    /// for each server.
+    #[cfg(feature = "runner")]
+    pub(crate) fn write_together(
+        &mut self,
+        requests: &[&Request],
+        demand: Demand,
+        whole: &Deadline,
+    ) -> Vec<Written> {
+        let limit = demand.end.time_left();
+        let confirmation = whole.at_most(limit + CONFIRMATION_LIMIT);
+        let wait = self
+            .wait_after(requests[0], demand)
+            .map(|wait| Wait { own_deadline: Some(&confirmation), ..wait });
+        let responses = self.call_together_and_wait(requests, wait, &whole.at_most(limit));
+        let is_one_wait = responses[0].wait.is_some() || responses[0].listing.is_some();
+
+        // One wait covers all that a socket has carried. A response whose socket is gone has no route.
+        let mut results = Vec::<Written>::new();
+        let mut by_route = Vec::new();
+        for (request, response) in requests.iter().zip(responses) {
+            let route = response.route.kept.clone();
+            let covers = |other: &Option<_>| is_one_wait || (route.is_some() && *other == route);
+            let written = match by_route.iter().find(|(other, _)| covers(other)) {
+                _ if !may_have_written(&response) => response.into(),
+                Some(&(_, first)) => {
+                    let Written { unconfirmed, waited, .. }: &Written = &results[first];
+                    Written { response, unconfirmed: unconfirmed.clone(), waited: *waited }
+                }
+                None => {
+                    by_route.push((route, results.len()));
+                    self.confirm(&request.key, response, Limits { demand, limit, deadline: &confirmation })
+                }
+            };
+            results.push(written);
+        }
+        results
+    }
+
+    /// What to send behind this write.
+    fn wait_after(&self, request: &Request, demand: Demand) -> Option<Wait<'static>> {
         let node = self.route_for(request).node;
-        let server = if endpoint.is_cluster() { &node } else { &self.last_server };
-        let counted = server.as_ref().and_then(|server| self.valid_count(server));
-        match counted.map(|counted| counted.max(demanded)) {
-            None => Some(info()),
-            Some(0) => None,
-            Some(replicas) => Some(wait(replicas, BRIEF_WAIT)),
+        let server = if self.connector.endpoint.is_cluster() { &node } else { &self.last_server };
+        let Some(server) = server else { return Some(Wait::listing()) };
+
+        let plan = self.plan(server);
+        let replicas = plan.counted.max(demand.replicas);
+        (plan.needs_listing || replicas > 0).then(|| Wait {
+            lists_replicas: plan.needs_listing,
+            needs_nudges: plan.followers.needs_nudges,
+            ..Wait::new(replicas, BRIEF_WAIT)
+        })
+    }
+
+    fn plan(&self, server: &Address) -> Plan {
+        let mut plan = self.connector.endpoint.replicas.with(server, |count| count.plan(Instant::now()));
+        // After a failover, only its position shows whether a write has survived.
+        if let Some(sentinels) = self.sentinels()
+            && !plan.followers.is_hidden
+            && !plan.refuses_wait
+        {
+            plan.needs_listing |= plan.counted > 0 || sentinels.replicas_in_failover(server).is_some();
+        }
+        plan
+    }
+
+    fn sentinels(&self) -> Option<&Sentinels> {
+        match &self.connector.endpoint.topology {
+            Topology::Sentinel(sentinels) => Some(sentinels),
+            Topology::Server | Topology::Cluster(_) => None,
         }
     }
 
     /// Waits until the replicas have the writes of this response, whose call was the last one to its server.
-    pub(crate) fn confirm(
-        &mut self,
-        key: &str,
-        response: &mut Response,
-        demand: Demand,
-        deadline: &Deadline,
-    ) -> Result<(), Unconfirmed> {
-        self.confirm_unless_silent(key, response, demand, deadline, Duration::MAX)
-    }
+    fn confirm(&mut self, key: &str, mut response: Response, limits: Limits<'_>) -> Written {
+        let server = response.route.last_node.clone().or_else(|| self.last_server.clone());
+        let Some(server) = server.filter(|_| may_have_written(&response)) else { return response.into() };
 
-    /// Also fails once a reply is late by `reply_limit`.
-    fn confirm_unless_silent(
-        &mut self,
-        key: &str,
-        response: &mut Response,
-        demand: Demand,
-        deadline: &Deadline,
-        reply_limit: Duration,
-    ) -> Result<(), Unconfirmed> {
-        let is_unwritten = |reply: &Reply| reply.as_ref().is_err_and(|it| it.outcome() != Outcome::Unknown);
-        let node = response.route.last_node.clone();
-        let Some(server) = node.or_else(|| self.last_server.clone()) else { return Ok(()) };
-        if response.replies.iter().all(is_unwritten) {
-            return Ok(());
-        }
+        let began = Instant::now();
+        let mut write = Write::new(self, key, &server, &mut response.route, limits);
+        let result = write.confirm(response.listing.take(), response.wait.take());
+        let position = write.position;
 
-        let mut write = Write {
-            connection: self,
-            key,
-            server: &server,
-            route: &mut response.route,
-            deadline,
-            reply_limit,
-        };
-        write.confirm(response.wait.take(), demand).map_err(|cause| {
-            let topology = &self.connector.endpoint.topology;
-            let has_moved = matches!(topology, Topology::Sentinel(sentinels) if sentinels.have_left(&server));
-            let message = match has_moved {
-                true => format!(
-                    "a failover has interrupted the call, so it may have had no effect; try again: {cause}"
-                ),
-                false => format!("the primary has it, but a failover could lose it: {cause}"),
-            };
-            let error = CallError::new(Outcome::Unknown, ErrorClass::Transient, message);
-            Unconfirmed { error, has_moved }
-        })
-    }
-
-    /// Like [`confirm`](Self::confirm) for [calls that shared a round trip](Self::call_together). It asks each server once, and
-    /// puts any failure into the replies.
-    ///
-    /// The servers are asked in turn. One that has stopped answering fails after `reply_limit`, which leaves time for the others.
-    #[cfg(feature = "runner")]
-    pub(crate) fn confirm_together(
-        &mut self,
-        key: &str,
-        responses: &mut [Response],
-        deadline: &Deadline,
-        reply_limit: Duration,
-    ) {
-        let mut results = Vec::<(Option<Address>, _)>::new();
-        for response in responses.iter_mut().filter(|it| it.replies.iter().any(Result::is_ok)) {
-            let node = response.route.node().cloned();
-            let known = results.iter().find(|(other, _)| node.is_some() && *other == node);
-            let result = match known {
-                Some((_, result)) => Result::clone(result),
-                None => self.confirm_unless_silent(key, response, Demand::NONE, deadline, reply_limit),
-            };
-            if let Err(Unconfirmed { error, .. }) = &result {
-                response.replies.iter_mut().filter(|it| it.is_ok()).for_each(|it| *it = Err(error.clone()));
+        let unconfirmed = result.err().and_then(|cause| {
+            if self.sentinels().is_none_or(|sentinels| !sentinels.have_left(&server)) {
+                return Some(Unconfirmed::at_risk(&cause));
             }
-            results.push((node, result));
+            match position {
+                Some(position) => self.confirm_on_new_primary(key, position, limits, &cause).err(),
+                None => Some(Unconfirmed::interrupted(&cause, true)),
+            }
+        });
+        Written { response, unconfirmed, waited: began.elapsed() }
+    }
+
+    /// Confirms a write that has reached the new primary before its promotion. A repeat would store it twice.
+    fn confirm_on_new_primary(
+        &mut self,
+        key: &str,
+        position: Position,
+        limits: Limits<'_>,
+        cause: &str,
+    ) -> Result<(), Unconfirmed> {
+        let request = Request::about(key).with(Wait::listing().commands());
+        let mut response = self.call_and_wait(&request, None, &limits.deadline.at_most(limits.limit));
+        let (Some(Ok(listing)), Some(server)) = (response.replies.pop(), self.last_server.clone()) else {
+            return Err(Unconfirmed::interrupted(cause, false));
+        };
+        if !position.has_survived(&Info::parse(&text_of(&listing))) {
+            return Err(Unconfirmed::interrupted(cause, true));
         }
-    }
 
-    fn valid_count(&self, server: &Address) -> Option<u32> {
-        let counts = &self.connector.endpoint.replicas;
-        counts.with(server, |count| count.is_valid(Instant::now()).then_some(count.counted))
-    }
-}
-
-#[cfg(feature = "runner")]
-impl CallRoute {
-    /// The node of a cluster that has answered, if its connection is kept.
-    fn node(&self) -> Option<&Address> {
-        self.kept.as_ref()?.node.as_ref()
+        let demand = Demand { end: Instant::now() + limits.limit, ..limits.demand };
+        let mut write = Write::new(self, key, &server, &mut response.route, Limits { demand, ..limits });
+        write.position = Some(position);
+        write.progress.is_inherited = true;
+        write.confirm(Some(Ok(listing)), None).map_err(|cause| Unconfirmed::at_risk(&cause))
     }
 }
 
-/// A write that a server may have executed.
+impl Unconfirmed {
+    fn at_risk(cause: &str) -> Self {
+        Self::new(format!("the primary has it, but a failover could lose it: {cause}"), false)
+    }
+
+    fn interrupted(cause: &str, has_moved: bool) -> Self {
+        let what = "a failover has interrupted the call, so it may have had no effect; try again";
+        Self::new(format!("{what}: {cause}"), has_moved)
+    }
+
+    fn new(message: String, has_moved: bool) -> Self {
+        Self { error: CallError::new(Outcome::Unknown, ErrorClass::Transient, message), has_moved }
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Limits<'a> {
+    demand: Demand,
+    /// How late a reply may be. A server that has stopped answering must leave time for the others.
+    limit: Duration,
+    deadline: &'a Deadline,
+}
+
+/// A write that a server may have executed. Its errors are causes for a message.
 struct Write<'a> {
     connection: &'a mut Connection,
     key: &'a str,
     server: &'a Address,
     route: &'a mut CallRoute,
-    deadline: &'a Deadline,
-    /// How late a reply may be.
-    reply_limit: Duration,
+    limits: Limits<'a>,
+    /// At or soon after the write.
+    position: Option<Position>,
+    progress: Progress,
 }
 
-impl Write<'_> {
-    /// Takes the answer to the question, if one was asked. The error is the cause for a message.
-    fn confirm(&mut self, answer: Option<Reply>, demand: Demand) -> Result<(), String> {
-        let began = Instant::now();
-        let demand_limit =
-            (demand.until.saturating_duration_since(began) / 4 * 3).max(Duration::from_nanos(1));
-        let mut progress = Progress { demanded: demand.replicas, demand_limit, ..Progress::default() };
-        // If the question has failed, it is asked again below, provided that it is needed.
-        let mut failure = None;
-        match answer {
-            Some(Ok(Value::Int(count))) => progress.acknowledged = count as u32,
-            Some(Ok(info)) => self.count(&info)?,
-            Some(Err(error)) if error.outcome() == Outcome::Unknown => failure = Some(error),
-            _ => {}
-        }
-        progress.counted = match self.connection.valid_count(self.server) {
-            Some(counted) => counted,
-            None => self.count_now().map_err(|cause| failure.as_ref().map_or(cause, CallError::to_string))?,
-        };
+impl<'a> Write<'a> {
+    fn new(
+        connection: &'a mut Connection,
+        key: &'a str,
+        server: &'a Address,
+        route: &'a mut CallRoute,
+        limits: Limits<'a>,
+    ) -> Self {
+        let Demand { replicas: demanded, end } = limits.demand;
+        let demand_limit = (end.time_left() / 4 * 3).max(Duration::from_nanos(1));
+        let progress = Progress { demanded, demand_limit, ..Progress::default() };
+        Self { connection, key, server, route, limits, position: None, progress }
+    }
 
-        loop {
-            if let Topology::Sentinel(sentinels) = &self.connection.connector.endpoint.topology {
-                progress.in_failover = sentinels.replicas_in_failover(self.server);
+    /// Takes the replies that have come with the write.
+    fn confirm(&mut self, listing: Option<Reply>, wait: Option<Acknowledgements>) -> Result<(), String> {
+        let began = Instant::now();
+        let result = self.count(listing).and_then(|plan| {
+            match &wait {
+                Some(Ok(acknowledged)) => self.progress.acknowledged = *acknowledged,
+                Some(Err(error)) if !self.may_go_without(error) && error.outcome() == Outcome::Refused => {
+                    return Err(error.to_string());
+                }
+                // It is sent again if it is needed.
+                Some(Err(_)) | None => {}
             }
-            match progress.next_step() {
-                Step::Confirm => return Ok(()),
-                Step::Lower => break self.lower(progress.acknowledged),
+            if plan.refuses_wait && self.progress.demanded == 0 {
+                return Ok(());
+            }
+            self.wait_for_counted(plan, began)
+        });
+        // The first failure says more than that the connection is closed now.
+        result.map_err(|cause| match wait {
+            Some(Err(error)) if error.outcome() == Outcome::Unknown => error.to_string(),
+            _ => cause,
+        })
+    }
+
+    /// Finds out how many replicas count.
+    fn count(&mut self, listing: Option<Reply>) -> Result<Plan, String> {
+        let mut plan = self.connection.plan(self.server);
+        if let Some(listing) = listing.or_else(|| plan.needs_listing.then(|| self.list())) {
+            self.note(listing)?;
+            plan = self.connection.plan(self.server);
+            if self.connection.connector.await_all_sentinels(plan.followers, self.limits.deadline) {
+                // This fails if one of them has named another primary.
+                let listing = self.list();
+                self.note(listing)?;
+            }
+        }
+        self.progress.counted = plan.counted;
+        self.progress.tools = plan.followers.tools;
+        Ok(plan)
+    }
+
+    fn wait_for_counted(&mut self, plan: Plan, began: Instant) -> Result<(), String> {
+        loop {
+            let sentinels = self.connection.sentinels();
+            self.progress.in_failover = sentinels.and_then(|it| it.replicas_in_failover(self.server));
+            match self.progress.next_step() {
+                Step::Confirm => return self.probe(plan),
+                Step::Lower => break self.lower(),
                 Step::Fail { needed } => {
                     return Err(format!(
                         "{} of {needed} replicas confirmed it in time",
-                        progress.acknowledged
+                        self.progress.proven()
                     ));
                 }
-                Step::Wait { replicas, time } => match self.wait(replicas, time) {
-                    Ok(count) => progress.acknowledged = progress.acknowledged.max(count),
-                    Err(error) if demand.replicas == 0 && is_unavailable(&error) => {
-                        break self.give_up(&error);
-                    }
-                    Err(error) if error.outcome() == Outcome::Refused => {
-                        return Err(format!("the server refused WAIT: {error}"));
-                    }
-                    Err(error) => return Err(failure.unwrap_or(error).to_string()),
+                Step::Compare { pause } => {
+                    self.limits.deadline.pause(pause).map_err(|error| error.to_string())?;
+                    let listing = self.list();
+                    self.note(listing)?;
+                }
+                Step::Wait { replicas, time } => match self.wait(replicas, time, plan) {
+                    Ok(()) => {}
+                    Err(error) if self.may_go_without(&error) => break self.give_up(&error),
+                    Err(error) => return Err(error.to_string()),
                 },
             }
-            progress.waited = began.elapsed();
+            self.progress.waited = began.elapsed();
         }
         Ok(())
     }
 
-    /// Asks for the replicas, and returns how many count.
-    fn count_now(&mut self) -> Result<u32, String> {
-        match self.ask(&info(), Duration::ZERO) {
-            Ok(info) => self.count(&info)?,
-            Err(error) if is_unavailable(&error) => self.give_up(&error),
+    /// Looks for a replica that does not count yet, if that is due.
+    fn probe(&mut self, plan: Plan) -> Result<(), String> {
+        if !self.progress.is_inherited
+            && let Some(limit) = self.with_count(|count| count.due_probe(Instant::now()))
+        {
+            match self.wait(self.progress.acknowledged + 1, limit, plan) {
+                Ok(()) => self.with_count(|count| count.note_probe(Instant::now())),
+                Err(error) if error.is_refused_for_good() => self.give_up(&error),
+                // The next write probes again. A proxy that never passes WAIT on may say so in any words.
+                Err(error) if self.progress.counted > 0 || is_unfamiliar(&error) => {}
+                Err(error) => return Err(error.to_string()),
+            }
+        }
+        let proven = self.progress.proven();
+        if proven > self.progress.counted {
+            self.with_count(|count| count.raise(proven));
+        }
+        Ok(())
+    }
+
+    fn list(&mut self) -> Reply {
+        let Response { listing, wait, .. } = self.ask(Wait::listing());
+        listing.unwrap_or_else(|| Err(wait.and_then(Result::err).unwrap_or_else(closed)))
+    }
+
+    /// Takes the reply to `INFO replication`.
+    fn note(&mut self, listing: Reply) -> Result<(), String> {
+        let text = match listing {
+            Ok(listing) => text_of(&listing),
+            Err(error) if error.is_refused_for_good() || is_unfamiliar(&error) => {
+                self.with_count(|count| count.note_no_listing(Instant::now()));
+                return Ok(());
+            }
             Err(error) => return Err(error.to_string()),
+        };
+        let listing = Info::parse(&text);
+        if listing.text("role") == Some("slave") {
+            // It accepts writes all the same. A new connection looks for the primary.
+            self.connection.disconnect();
+            return Err(format!("{} has become a replica", self.server));
         }
-        Ok(self.connection.connector.endpoint.replicas.with(self.server, |count| count.counted))
+
+        self.with_count(|count| count.note(&listing, Instant::now()));
+        self.position = self.position.take().or_else(|| Position::of(&listing));
+        self.progress.arrived =
+            self.position.as_ref().map_or(0, |position| position.replicas_there(&listing));
+        Ok(())
     }
 
-    /// Takes the reply to `INFO`.
-    fn count(&mut self, info: &Value) -> Result<(), String> {
-        let info = redis::from_redis_value_ref::<String>(info).unwrap_or_default();
-        if self.connection.connector.endpoint.replicas.with(self.server, |it| it.note(&info, Instant::now()))
-        {
-            return Ok(());
-        }
-        // It accepts writes all the same. A new connection looks for the primary.
-        self.connection.disconnect();
-        Err(format!("{} has become a replica", self.server))
-    }
-
-    /// Returns how many replicas have the write.
-    fn wait(&mut self, replicas: u32, time: Duration) -> Result<u32, CallError> {
+    fn wait(&mut self, replicas: u32, time: Duration, plan: Plan) -> Result<(), CallError> {
         let until = Some(Instant::now() + time);
-        let counts = &self.connection.connector.endpoint.replicas;
-        counts.with(self.server, |count| count.awaited_until = count.awaited_until.max(until));
-        match self.ask(&wait(replicas, time), time)? {
-            Value::Int(count) => Ok(count as u32),
-            _ => Err(self.connection.unexpected_reply()),
-        }
+        self.with_count(|count| count.awaited_until = count.awaited_until.max(until));
+        let wait = Wait { needs_nudges: plan.followers.needs_nudges, ..Wait::new(replicas, time) };
+        let acknowledged = self.ask(wait).wait.unwrap_or_else(|| Err(closed()))?;
+        self.progress.acknowledged = self.progress.acknowledged.max(acknowledged);
+        Ok(())
     }
 
-    fn lower(&self, acknowledged: u32) {
-        let Self { connection, server, .. } = self;
-        if let Some(counted) =
-            connection.connector.endpoint.replicas.with(server, |it| it.lower(acknowledged))
-        {
+    fn ask(&mut self, wait: Wait<'_>) -> Response {
+        let deadline = self.limits.deadline.at_most(wait.limit + self.limits.limit.max(LATE_WAIT));
+        let request = Request::about(self.key);
+        self.connection.call_again_and_wait(self.route, &request, Some(wait), &deadline).unwrap_or_default()
+    }
+
+    fn lower(&self) {
+        let (server, proven) = (self.server, self.progress.proven());
+        if let Some(counted) = self.with_count(|count| count.lower(proven, Instant::now())) {
             log::warn!(
-                "only {acknowledged} of {counted} replicas of {server} have acknowledged a write in time; writes no longer \
+                "only {proven} of {counted} replicas of {server} have acknowledged a write in time; writes no longer \
                  wait for the missing ones until those have caught up, so promoting one of them can lose the latest writes"
             );
         }
     }
 
-    /// Lets writes go without confirmation, because the server refuses a command for that.
+    /// Whether the ACL forbids `WAIT` or the server lacks it, and the user has not demanded replicas.
+    fn may_go_without(&self, refusal: &CallError) -> bool {
+        self.progress.demanded == 0 && refusal.is_refused_for_good()
+    }
+
     fn give_up(&self, refusal: &CallError) {
-        let counts = &self.connection.connector.endpoint.replicas;
-        counts.with(self.server, |count| count.note_refusal(Instant::now()));
-        if counts.refusal_warning.is_first() {
-            log::warn!(
-                "writes cannot wait for replicas, which needs INFO and WAIT, so a failover can lose the latest ones: {refusal}"
-            );
+        let is_at_risk = self.with_count(|count| count.note_refusal(Instant::now()));
+        if is_at_risk && self.connection.connector.endpoint.replicas.refusal_warning.is_first() {
+            log::warn!("writes cannot wait for replicas, so a failover can lose the latest ones: {refusal}");
         }
     }
 
-    /// Sends a command whose reply is due after this time.
-    fn ask(&mut self, command: &Cmd, due_after: Duration) -> Reply {
-        let deadline = self.deadline.at_most(due_after.saturating_add(self.reply_limit.max(LATE_WAIT)));
-        let replies = self.connection.call_again(self.route, &Request::one(self.key, command), &deadline);
-        replies
-            .and_then(|mut it| it.pop())
-            .unwrap_or_else(|| Err(CallError::not_sent("the connection was closed")))
+    fn with_count<T>(&self, body: impl FnOnce(&mut ReplicaCount) -> T) -> T {
+        self.connection.connector.endpoint.replicas.with(self.server, body)
     }
 }
 
-fn info() -> Cmd {
-    cmd("INFO").arg("replication").take()
+fn may_have_written(response: &Response) -> bool {
+    response
+        .replies
+        .iter()
+        .any(|reply| reply.as_ref().err().is_none_or(|it| it.outcome() == Outcome::Unknown))
 }
 
-/// A time limit of 0 would mean none.
-fn wait(replicas: u32, time: Duration) -> Cmd {
-    cmd("WAIT").arg(replicas).arg(millis(time).max(1)).take()
+fn is_unfamiliar(error: &CallError) -> bool {
+    error.outcome() == Outcome::Refused && matches!(error.code(), Some(ErrorCode::Generic | ErrorCode::Other))
 }
 
-/// Whether the ACL forbids the command, or the server lacks it. Services word that in many ways.
-fn is_unavailable(error: &CallError) -> bool {
-    let is_demoted = error.to_string().contains("with replica instances");
-    error.outcome() == Outcome::Refused
-        && (error.class() == ErrorClass::Permanent
-            || (matches!(error.code(), Some(ErrorCode::Generic | ErrorCode::Other)) && !is_demoted))
+fn closed() -> CallError {
+    CallError::not_sent("the connection was closed")
+}
+
+fn text_of(listing: &redis::Value) -> String {
+    redis::from_redis_value_ref(listing).unwrap_or_default()
 }

@@ -10,8 +10,9 @@ use super::attempt::{
     is_wrong_node, precedes_close,
 };
 use super::changes::ChangeGuard;
-use super::request::{Pipeline, Wait};
+use super::request::Pipeline;
 use super::size_limit::{self, LOWEST_LIMIT};
+use super::wait::{Acknowledgements, Wait, acknowledgements};
 use crate::base::{Instant, log};
 use crate::redis::connect::identify::ServerQuestion;
 use crate::redis::connect::lookup::Lookups;
@@ -73,8 +74,11 @@ impl SendError {
             let outcome = if position < self.sent { Outcome::Unknown } else { Outcome::NotSent };
             Err(self.error.clone().with_outcome(outcome))
         });
-        let Self { address, is_outdated, .. } = self;
-        Attempt { address, results: results.collect(), is_outdated, ..Attempt::default() }
+        let results = Vec::from_iter(results);
+        let Self { address, is_outdated, error, .. } = self;
+        // A request without commands is sent only for its wait.
+        let wait = (count == 0).then_some(Err(error));
+        Attempt { address, results, wait, is_outdated, ..Attempt::default() }
     }
 }
 
@@ -311,42 +315,61 @@ impl Connection {
         }
         let change = connected.watch.change().filter(|_| was_asked);
 
-        let mut wait_reply = None;
+        let mut attempt = Attempt { change, ..Attempt::new(address, results, None) };
         let mut is_reusable = wait.is_none();
         // If nothing was done, waiting for the reply to WAIT would take the time that another node needs.
-        let is_done = !results.iter().all(is_refused);
-        if let Some(Wait { own_deadline, .. }) = wait.filter(|wait| is_done || wait.own_deadline.is_some()) {
-            let reply = self.receive_wait(&mut connected, own_deadline.unwrap_or(deadline));
+        let is_done = pending.is_empty() || !attempt.results.iter().all(is_refused);
+        if let Some(wait) = wait.filter(|wait| is_done || wait.own_deadline.is_some()) {
+            let (listing, acknowledged) = self.receive_wait(&mut connected, wait, deadline);
             // The reply may still arrive. Or a failover has ended the wait, and the server is closing the connection.
-            is_reusable = !reply.as_ref().is_err_and(|error| {
+            let mut errors = listing
+                .iter()
+                .filter_map(|it| it.as_ref().err())
+                .chain(acknowledged.iter().filter_map(|it| it.as_ref().err()));
+            is_reusable = !errors.any(|error| {
                 error.outcome() == Outcome::Unknown || error.code() == Some(ErrorCode::Unblocked)
             });
-            wait_reply = is_done.then_some(reply);
+            if is_done {
+                attempt.listing = listing;
+                attempt.wait = acknowledged;
+            }
         }
 
         if is_reusable && !route.is_asking {
             let deadline = wait.and_then(|wait| wait.own_deadline).unwrap_or(deadline);
             is_reusable = connected.scripts.send_probe(&mut connected.stream, &request.key, deadline).is_ok();
         }
-        let mut kept = None;
-        if is_reusable && !self.needs_new_connection(&results) {
+        if is_reusable && !self.needs_new_connection(&attempt.results) {
             let node = self.keep(route, connected);
-            kept = Some(Route { node, is_asking: route.is_asking, needs_kept: true, needs_text: false });
+            attempt.kept =
+                Some(Route { node, is_asking: route.is_asking, needs_kept: true, needs_text: false });
         }
-        Attempt { kept, change, ..Attempt::new(address, results, wait_reply) }
+        attempt
     }
 
-    /// Receives the reply to WAIT, and notes if the ACL has refused it.
-    fn receive_wait(&self, connected: &mut Connected, deadline: &Deadline) -> Reply {
-        let address = &connected.address;
-        let received = connected.stream.receive(deadline).map_err(|error| no_reply(error, address, deadline));
-        let reply = self.reply("WAIT", Some(address), received);
-        if let Err(error) = &reply
-            && error.code().is_some_and(ErrorCode::is_denial)
-        {
-            connected.was_denied = true;
+    /// Receives the replies to `INFO` and `WAIT`, as far as those were sent. Notes if the ACL has refused the latter.
+    fn receive_wait(
+        &self,
+        connected: &mut Connected,
+        wait: Wait<'_>,
+        deadline: &Deadline,
+    ) -> (Option<Reply>, Option<Acknowledgements>) {
+        let Connected { stream, address, was_denied, .. } = connected;
+        let deadline = wait.own_deadline.unwrap_or(deadline);
+        let read = |what: &str, received: io::Result<Value>| {
+            self.reply(what, Some(address), received.map_err(|error| no_reply(error, address, deadline)))
+        };
+
+        let listing = wait.lists_replicas.then(|| read("INFO", stream.receive(deadline)));
+        let acknowledged = (wait.replicas > 0).then(|| match &listing {
+            // What arrives later cannot be matched to a command.
+            Some(Err(error)) if error.outcome() == Outcome::Unknown => Err(error.clone()),
+            _ => acknowledgements(read("WAIT", wait.receive(stream, deadline))),
+        });
+        if let Some(Err(error)) = &acknowledged {
+            *was_denied |= error.code().is_some_and(ErrorCode::is_denial);
         }
-        reply
+        (listing, acknowledged)
     }
 
     /// Whether these replies show that the server is closing the connection, wants a login, or is the wrong one.

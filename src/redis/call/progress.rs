@@ -5,10 +5,11 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::attempt::{Attempt, Reply, Route, fewer_replicas, is_refused};
+use super::attempt::{Attempt, Reply, Route, is_refused};
 use super::connection::Connection;
-use super::request::{Pipeline, Request, Wait};
+use super::request::{Pipeline, Request};
 use super::resend::{MAX_REDIRECTS, Next, Resends, Scope, decide};
+use super::wait::{Wait, fewer_replicas};
 use super::{CallRoute, Response};
 use crate::base::Instant;
 use crate::redis::connect::identify::ServerQuestion;
@@ -195,6 +196,7 @@ impl<'a> Call<'a> {
             }
         }
         response.wait = fewer_replicas(response.wait.take(), attempt.wait);
+        response.listing = attempt.listing;
     }
 }
 

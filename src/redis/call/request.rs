@@ -7,8 +7,8 @@ use redis::{Arg, Cmd};
 
 use super::digests::Digest;
 use super::size_limit::LOWEST_LIMIT;
+use super::wait::Wait;
 use crate::redis::connect::identify::ServerQuestion;
-use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::cluster::slot;
 use crate::redis::identity::ClaimedAges;
 
@@ -55,20 +55,6 @@ pub(in crate::redis) struct Pipeline<'a> {
     /// The positions of the commands that are still to be executed.
     pub(in crate::redis) pending: &'a [usize],
     pub(in crate::redis) wait: Option<Wait<'a>>,
-}
-
-/// A command that is sent behind a request, to whichever server executes that: Redis' `WAIT`, or `INFO` about the replicas.
-#[derive(Clone, Copy)]
-pub(crate) struct Wait<'a> {
-    pub(crate) command: &'a Cmd,
-    /// For a command that takes little time. Its reply is then always read, so that the connection can be kept.
-    pub(crate) own_deadline: Option<&'a Deadline>,
-}
-
-impl<'a> From<&'a Cmd> for Wait<'a> {
-    fn from(command: &'a Cmd) -> Self {
-        Self { command, own_deadline: None }
-    }
 }
 
 /// A pipeline as it is sent over one connection.
@@ -150,7 +136,6 @@ impl Request {
     }
 
     /// Adds these commands.
-    #[cfg(feature = "runner")]
     pub(crate) fn with(mut self, commands: impl IntoIterator<Item = impl std::borrow::Borrow<Cmd>>) -> Self {
         commands.into_iter().for_each(|command| self.add(command.borrow()));
         self
@@ -269,7 +254,10 @@ impl<'a> Pipeline<'a> {
                 bytes.extend_from_slice(claim.as_bytes());
             }
         }
-        for command in questions.iter().chain(wait.map(|wait| wait.command)) {
+        for command in questions {
+            command.write_packed_command(&mut bytes);
+        }
+        for command in wait.into_iter().flat_map(Wait::commands) {
             command.write_packed_command(&mut bytes);
         }
         PackedPipeline { bytes: bytes.into(), starts }

@@ -6,11 +6,14 @@
 use std::mem;
 use std::ops::ControlFlow;
 
+use redis::Value;
+
 use super::Response;
 use super::attempt::{Attempt, Route};
 use super::connection::{Connection, Sent};
 use super::progress::Call;
 use super::request::{Pipeline, Request};
+use super::wait::Wait;
 use crate::base::Instant;
 use crate::base::os::Interest;
 use crate::redis::deadline::Deadline;
@@ -21,8 +24,19 @@ impl Connection {
     ///
     /// They must not depend on each other, since one that is sent again runs after the others.
     pub(crate) fn call_together(&mut self, requests: &[&Request], deadline: &Deadline) -> Vec<Response> {
+        self.call_together_and_wait(requests, None, deadline)
+    }
+
+    /// Also sends `wait`, if all requests go to one server. The first response has its replies, provided that they concern
+    /// all requests.
+    pub(super) fn call_together_and_wait(
+        &mut self,
+        requests: &[&Request],
+        wait: Option<Wait<'_>>,
+        deadline: &Deadline,
+    ) -> Vec<Response> {
         if let [request] = requests {
-            return vec![self.call_and_wait(request, None, deadline)];
+            return vec![self.call_and_wait(request, wait, deadline)];
         }
 
         let calls = requests.iter().map(|request| Call::new(self, request, None, self.route_for(request)));
@@ -32,6 +46,7 @@ impl Connection {
             unsent: (0..requests.len()).collect(),
             in_flight: Vec::new(),
             paused: Vec::new(),
+            wait,
             connection: self,
             deadline,
         };
@@ -54,6 +69,8 @@ struct SharedCalls<'a> {
     /// At most one for each server.
     in_flight: Vec<Exchange>,
     paused: Vec<PausedCall>,
+    /// For an exchange that has all calls.
+    wait: Option<Wait<'a>>,
 }
 
 /// The pending commands of several calls, which were sent by one route.
@@ -74,7 +91,7 @@ struct PausedCall {
     until: Instant,
 }
 
-impl SharedCalls<'_> {
+impl<'a> SharedCalls<'a> {
     fn are_done(&self) -> bool {
         self.unsent.is_empty() && self.in_flight.is_empty() && self.paused.is_empty()
     }
@@ -93,7 +110,7 @@ impl SharedCalls<'_> {
         let has_others = !self.unsent.is_empty() || !self.in_flight.is_empty();
         let deadline = if has_others { &self.deadline.share(2) } else { self.deadline };
 
-        let pipeline = Pipeline { request: &joined, pending: &pending, wait: None };
+        let pipeline = Pipeline { request: &joined, pending: &pending, wait: self.wait_for(&members) };
         let sent = self.connection.send(&route, pipeline, deadline);
         let server = sent.as_ref().ok().map(|connected| connected.address.clone());
         if sent.as_ref().is_ok_and(|connected| !connected.is_reused) {
@@ -124,12 +141,15 @@ impl SharedCalls<'_> {
         {
             self.socket_replaced(server.as_ref());
         }
-        let pipeline = Pipeline { request: &joined, pending: &pending, wait: None };
+        let pipeline = Pipeline { request: &joined, pending: &pending, wait: self.wait_for(&members) };
         let mut joint_attempt = self.connection.receive(sent, &route, pipeline, self.deadline);
         if joint_attempt.has_new_user {
             self.socket_replaced(server.as_ref());
         }
 
+        // Only an error can cause a resend, which the wait would not cover.
+        let is_final =
+            joint_attempt.results.iter().all(|result| !matches!(result, Ok(Value::ServerError(_)) | Err(_)));
         for index in members {
             let attempt = joint_attempt.take_first(self.calls[index].pipeline().pending.len());
             match self.calls[index].pause_after(&attempt) {
@@ -137,6 +157,14 @@ impl SharedCalls<'_> {
                 None => self.advance(index, attempt),
             }
         }
+        if is_final && pipeline.wait.is_some() {
+            self.responses[0].wait = joint_attempt.wait;
+            self.responses[0].listing = joint_attempt.listing;
+        }
+    }
+
+    fn wait_for(&self, members: &[usize]) -> Option<Wait<'a>> {
+        self.wait.filter(|_| members.len() == self.calls.len())
     }
 
     /// Waits until an exchange has a result, and returns its position. After the deadline, each has one.

@@ -11,6 +11,7 @@ use crate::redis::endpoint::Topology;
 use crate::redis::endpoint::poller::{Poller, Pollers};
 use crate::redis::endpoint::primary::proof::SentinelProof;
 use crate::redis::endpoint::primary::search::{PrimarySearch, SearchFailure, SearchStep};
+use crate::redis::endpoint::replicas::Followers;
 use crate::redis::endpoint::sentinel::{ExtraPolls, Sentinels, Waiter};
 use crate::redis::endpoint::server::{Address, Server};
 use crate::redis::error::{CallError, more_useful};
@@ -116,6 +117,27 @@ impl Connector {
             while is_missing() && sentinels.may_prove(asked_at) && deadline.wait_for(&waiter.waker).is_ok() {}
         }
         sentinels.proof(server, since)
+    }
+
+    /// Only the Sentinel that runs a failover tells of it, and a new process may not have heard that one. So if the primary
+    /// lacks a replica, this waits briefly for them all. Returns whether it has waited.
+    pub(in crate::redis) fn await_all_sentinels(&self, followers: Followers, deadline: &Deadline) -> bool {
+        const LIMIT: Duration = Duration::from_millis(250);
+        const PAUSE: Duration = Duration::from_millis(1);
+
+        let (Topology::Sentinel(sentinels), Some(pollers)) = (&self.endpoint.topology, &self.pollers) else {
+            return false;
+        };
+        let is_in_doubt = || sentinels.may_hide_failover(followers.replicas + followers.tools);
+        if followers.is_hidden || !is_in_doubt() {
+            return false;
+        }
+        pollers.poll_now();
+        let deadline = deadline.at_most(LIMIT);
+        while is_in_doubt() && deadline.remaining().is_some() {
+            deadline.pause(PAUSE).ok();
+        }
+        true
     }
 
     /// Makes sure that the server has this run id, if one is given.

@@ -2,6 +2,12 @@
 //!
 //! Any replica can be promoted, so all that are in sync *count*. One that leaves still counts, because a promotion looks just
 //! like that. It stops counting once a write has waited for it in vain, and counts again when it has caught up.
+//!
+//! A *listing* is the text of `INFO replication`. A *tool*, such as a backup, acknowledges like a replica but is never promoted.
+//! If a server hides its replicas, a *probe* finds them: a brief wait for one more than count.
+
+#[cfg(test)]
+mod tests;
 
 use std::sync::Mutex;
 use std::time::Duration;
@@ -13,10 +19,14 @@ use crate::redis::info::{Follower, Info};
 /// How long a write waits for a replica that counts. Sentinels announce a promotion in less than half of that.
 pub(crate) const REPLICA_WAIT: Duration = Duration::from_secs(3);
 
-/// How old a count may be. The next write then asks for the replicas again.
-const COUNT_LASTS: Duration = Duration::from_secs(1);
+/// How old a listing may be while no replica is missing.
+const LISTING_LASTS: Duration = Duration::from_secs(1);
 /// For how long a server is not asked again for a command that it has refused.
 const REFUSAL_LASTS: Duration = Duration::from_secs(60);
+/// After this many refusals of `WAIT`, a client counts as long-lived.
+const REFUSALS_BEFORE_WARNING: u32 = 10;
+/// For how long a replica that no longer counts is expected back.
+const MISSED_FOR: Duration = Duration::from_mins(10);
 /// How many servers are remembered.
 const MAX_SERVERS: usize = 1000;
 
@@ -30,22 +40,63 @@ pub(in crate::redis) struct ReplicaCounts {
 /// The replicas of one server.
 #[derive(Debug, Default)]
 pub(in crate::redis) struct ReplicaCount {
-    pub(in crate::redis) counted: u32,
+    counted: u32,
+    followers: Followers,
     /// The id of the server's history. It changes with each promotion and restart.
     history: Option<String>,
     /// An offset of that history, and when it was read. A replica has caught up once it is there.
     mark: Option<(u64, Instant)>,
-    valid_until: Option<Instant>,
+    listed_until: Option<Instant>,
+    /// How many counted before some were dropped, and until when those are expected back.
+    missed: Option<(u32, Instant)>,
+    probed_at: Option<Instant>,
+    /// Until when `WAIT` counts as refused.
+    refused_until: Option<Instant>,
+    refusals: u32,
     /// Until when a write has last been ready to wait.
     pub(in crate::redis) awaited_until: Option<Instant>,
+}
+
+/// What the last listing has shown.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(in crate::redis) struct Followers {
+    pub(in crate::redis) is_hidden: bool,
+    /// In any state.
+    pub(in crate::redis) replicas: u32,
+    /// The replicas that have loaded their data and acknowledge, however far behind.
+    answering: u32,
+    pub(in crate::redis) tools: u32,
+    /// With I/O threads, a quiet Redis 8 notices an acknowledgement only when something else wakes it.
+    pub(in crate::redis) needs_nudges: bool,
+}
+
+/// What a write needs from its server.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(in crate::redis) struct Plan {
+    pub(in crate::redis) counted: u32,
+    pub(in crate::redis) followers: Followers,
+    pub(in crate::redis) needs_listing: bool,
+    pub(in crate::redis) refuses_wait: bool,
+}
+
+/// A place in a server's history.
+#[derive(Clone, Debug)]
+pub(in crate::redis) struct Position {
+    history: String,
+    offset: u64,
 }
 
 /// What is known about a write that the primary has.
 #[derive(Clone, Copy, Debug, Default)]
 pub(in crate::redis) struct Progress {
-    /// How many replicas have it.
+    /// How many followers `WAIT` has reported, tools included.
     pub(in crate::redis) acknowledged: u32,
+    /// How many replicas a listing has shown at the write's position.
+    pub(in crate::redis) arrived: u32,
+    /// The write has come from the former primary, so `WAIT` does not cover it.
+    pub(in crate::redis) is_inherited: bool,
     pub(in crate::redis) counted: u32,
+    pub(in crate::redis) tools: u32,
     /// How many the user demands, and how long those may take.
     pub(in crate::redis) demanded: u32,
     pub(in crate::redis) demand_limit: Duration,
@@ -62,6 +113,10 @@ pub(in crate::redis) enum Step {
         replicas: u32,
         time: Duration,
     },
+    /// Pause, and compare the replicas' offsets with the write's position.
+    Compare {
+        pause: Duration,
+    },
     /// Stop counting the missing replicas, and confirm it.
     Lower,
     Fail {
@@ -70,21 +125,51 @@ pub(in crate::redis) enum Step {
 }
 
 impl Progress {
+    /// How many replicas are sure to have the write.
+    pub(in crate::redis) fn proven(self) -> u32 {
+        self.arrived.max(self.acknowledged.saturating_sub(self.tools))
+    }
+
     pub(in crate::redis) fn next_step(self) -> Step {
         let needed = self.counted.max(self.demanded).max(self.in_failover.unwrap_or(0));
-        let is_demand_open = self.acknowledged < self.demanded;
+        let is_demand_open = self.proven() < self.demanded;
         let (replicas, limit) =
             if is_demand_open { (self.demanded, self.demand_limit) } else { (needed, REPLICA_WAIT) };
 
-        if self.acknowledged >= needed {
+        if self.proven() >= needed {
             Step::Confirm
-        } else if self.waited < limit {
-            Step::Wait { replicas, time: limit - self.waited }
-        } else if is_demand_open || self.in_failover.is_some() {
-            Step::Fail { needed: replicas }
+        } else if self.waited >= limit {
+            if is_demand_open || self.in_failover.is_some() {
+                Step::Fail { needed: replicas }
+            } else {
+                Step::Lower
+            }
+        } else if self.is_inherited || self.acknowledged >= replicas {
+            Step::Compare { pause: self.waited / 4 }
         } else {
-            Step::Lower
+            Step::Wait { replicas, time: limit - self.waited }
         }
+    }
+}
+
+impl Position {
+    /// Where the server stood when it gave this listing.
+    pub(in crate::redis) fn of(listing: &Info<'_>) -> Option<Self> {
+        let history = listing.text("master_replid")?.to_owned();
+        Some(Self { history, offset: listing.number("master_repl_offset")? })
+    }
+
+    /// How many replicas in this listing have reached it.
+    pub(in crate::redis) fn replicas_there(&self, listing: &Info<'_>) -> u32 {
+        let is_there = |follower: &Follower<'_>| follower.number("offset") >= Some(self.offset);
+        listing.followers().filter(|follower| is_answering_replica(*follower)).filter(is_there).count() as u32
+    }
+
+    /// Whether the server with this listing had reached it when it was promoted.
+    pub(in crate::redis) fn has_survived(&self, listing: &Info<'_>) -> bool {
+        // That field has the first offset of the new history.
+        listing.text("master_replid2") == Some(&self.history)
+            && listing.number::<u64>("second_repl_offset") > Some(self.offset)
     }
 }
 
@@ -111,106 +196,116 @@ impl ReplicaCounts {
 }
 
 impl ReplicaCount {
-    pub(in crate::redis) fn is_valid(&self, now: Instant) -> bool {
-        Some(now) < self.valid_until
+    pub(in crate::redis) fn plan(&self, now: Instant) -> Plan {
+        let Self { counted, followers, .. } = *self;
+        if Some(now) < self.refused_until {
+            return Plan { refuses_wait: true, ..Plan::default() };
+        }
+        // A replica that does not count may catch up at any moment. Beside a tool, only offsets show who has a write.
+        let is_unsettled =
+            counted < followers.replicas || self.misses_any(now) || (counted > 0 && followers.tools > 0);
+        let needs_listing = Some(now) >= self.listed_until || (is_unsettled && !followers.is_hidden);
+        Plan { counted, followers, needs_listing, refuses_wait: false }
     }
 
-    /// Takes the text of `INFO replication`. Returns false if the server is a replica itself.
-    pub(in crate::redis) fn note(&mut self, info: &str, now: Instant) -> bool {
-        let info = Info::parse(info);
-        if info.text("role") == Some("slave") {
-            return false;
-        }
-        let history = info.text("master_replid");
+    pub(in crate::redis) fn note(&mut self, listing: &Info<'_>, now: Instant) {
+        let history = listing.text("master_replid");
         if self.history.as_deref() != history {
-            *self = Self { history: history.map(str::to_owned), ..Self::default() };
+            *self = Self { history: history.map(str::to_owned), refusals: self.refusals, ..Self::default() };
         }
+        self.followers = Followers::of(listing);
+        self.listed_until = Some(now + LISTING_LASTS);
 
         let mark = self.mark.map_or(0, |(offset, _)| offset);
         let has_reached_mark =
-            |follower: &Follower<'_>| follower.number("offset").is_none_or(|offset| offset >= mark);
-        let in_sync =
-            info.followers().filter(|follower| follower.is_answering()).filter(has_reached_mark).count();
-        self.counted = self.counted.max(in_sync as u32);
+            |follower: Follower<'_>| follower.number("offset").is_none_or(|offset| offset >= mark);
+        let in_sync = listing.followers().filter(|it| is_answering_replica(*it) && has_reached_mark(*it));
+        self.counted = self.counted.max(in_sync.count() as u32);
 
         if self.mark.is_none_or(|(_, at)| at + REPLICA_WAIT <= now) {
-            self.mark = info.number("master_repl_offset").map(|offset| (offset, now));
+            self.mark = listing.number("master_repl_offset").map(|offset| (offset, now));
         }
-        self.valid_until = Some(now + COUNT_LASTS);
-        true
+    }
+
+    /// Notes that the server refuses to list its replicas.
+    pub(in crate::redis) fn note_no_listing(&mut self, now: Instant) {
+        self.followers = Followers { is_hidden: true, ..Followers::default() };
+        self.listed_until = Some(now + REFUSAL_LASTS);
+    }
+
+    /// Counts the replicas that have just acknowledged a write. There may be more, so the next write probes.
+    pub(in crate::redis) fn raise(&mut self, proven: u32) {
+        if proven > self.counted {
+            self.counted = proven;
+            self.probed_at = None;
+        }
+    }
+
+    /// The time limit of a probe, if one is due.
+    pub(in crate::redis) fn due_probe(&self, now: Instant) -> Option<Duration> {
+        let ms = Duration::from_millis;
+        let (limit, pause) = if self.followers.is_hidden {
+            (ms(100), if self.misses_any(now) { LISTING_LASTS } else { Duration::from_mins(5) })
+        } else if self.followers.answering > self.counted {
+            // A replica reports its offset only once a second, unless somebody waits for it.
+            (ms(1), ms(100))
+        } else {
+            return None;
+        };
+        self.probed_at.is_none_or(|at| at + pause <= now).then_some(limit)
+    }
+
+    /// Notes that a probe has found no further replica.
+    pub(in crate::redis) fn note_probe(&mut self, now: Instant) {
+        self.probed_at = Some(now);
     }
 
     /// Stops counting the replicas that lack a write. Returns how many counted before, if those were more.
-    pub(in crate::redis) fn lower(&mut self, acknowledged: u32) -> Option<u32> {
+    pub(in crate::redis) fn lower(&mut self, proven: u32, now: Instant) -> Option<u32> {
         let before = self.counted;
-        self.counted = before.min(acknowledged);
-        (before > acknowledged).then_some(before)
+        if before <= proven {
+            return None;
+        }
+        let most = self.missed.filter(|(_, until)| now < *until).map_or(0, |(most, _)| most);
+        self.missed = Some((most.max(before), now + MISSED_FOR));
+        self.counted = proven;
+        self.probed_at = Some(now);
+        Some(before)
     }
 
-    /// Counts no replica for a while, because the server does not tell of them.
-    pub(in crate::redis) fn note_refusal(&mut self, now: Instant) {
-        *self = Self { valid_until: Some(now + REFUSAL_LASTS), ..Self::default() };
+    /// Lets writes go without `WAIT` for a while. Returns whether that is worth a warning: there is a replica, or this is no
+    /// short-lived process.
+    pub(in crate::redis) fn note_refusal(&mut self, now: Instant) -> bool {
+        if Some(now) >= self.refused_until {
+            self.refusals = self.refusals.saturating_add(1);
+            self.refused_until = Some(now + REFUSAL_LASTS);
+        }
+        self.counted > 0 || self.refusals >= REFUSALS_BEFORE_WARNING
+    }
+
+    fn misses_any(&self, now: Instant) -> bool {
+        self.missed.is_some_and(|(most, until)| self.counted < most && now < until)
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Each replica is its state, offset and lag.
-    fn info(history: &str, offset: u64, replicas: &[(&str, u64, u64)]) -> String {
-        let lines = replicas.iter().enumerate().map(|(number, (state, offset, lag))| {
-            format!("slave{number}:ip=::1,port=1,state={state},offset={offset},lag={lag}\r\n")
-        });
-        let lines = String::from_iter(lines);
-        format!("role:master\r\n{lines}master_replid:{history}\r\nmaster_repl_offset:{offset}\r\n")
-    }
-
-    #[test]
-    fn a_replica_counts_from_when_it_is_in_sync_until_a_write_has_waited_in_vain() {
-        let mut count = ReplicaCount::default();
-        let up = ("online", u64::MAX, 0);
-        // The second, the history, its offset and replicas, the acknowledgements of a wait before, and the count.
-        for (what, second, history, offset, replicas, lowered_to, expected) in [
-            ("one is syncing", 0, "a", 100, vec![up, ("wait_bgsave", 0, 0)], None, 1),
-            ("it is behind", 1, "a", 200, vec![up, ("online", 99, 0)], None, 1),
-            ("it has caught up", 2, "a", 300, vec![up, ("online", 100, 0)], None, 2),
-            ("it has left", 3, "a", 400, vec![up], None, 2),
-            ("it is frozen", 6, "a", 500, vec![up, ("online", 400, 3)], Some(1), 1),
-            ("it lags", 7, "a", 600, vec![up, ("online", 499, 0)], None, 1),
-            ("it is back", 8, "a", 700, vec![up, ("online", 500, 2)], None, 2),
-            ("another history", 9, "b", 10, vec![("online", 0, 0)], None, 1),
-        ] {
-            if let Some(acknowledged) = lowered_to {
-                assert_eq!((count.lower(acknowledged), count.lower(acknowledged)), (Some(2), None));
-            }
-            let now = Instant::from_millis(second * 1000);
-            assert!(!count.is_valid(now), "{what}");
-            assert!(count.note(&info(history, offset, &replicas), now) && count.is_valid(now), "{what}");
-            assert_eq!(count.counted, expected, "{what}");
+impl Followers {
+    fn of(listing: &Info<'_>) -> Self {
+        if listing.text("connected_slaves").is_none() || listing.followers().any(Follower::is_placeholder) {
+            return Self { is_hidden: true, ..Self::default() };
         }
-        assert!(!count.note("role:slave\r\n", Instant::from_millis(10_000)));
-    }
-
-    #[test]
-    fn a_write_waits_for_all_that_count_and_fails_only_for_a_demand_or_in_a_failover() {
-        let seconds = Duration::from_secs;
-        let wait = |replicas, time| Step::Wait { replicas, time: seconds(time) };
-        for (acknowledged, counted, demanded, in_failover, waited, expected) in [
-            (0, 0, 0, None, 0, Step::Confirm),
-            (2, 2, 1, Some(2), 9, Step::Confirm),
-            (1, 2, 0, None, 1, wait(2, 2)),
-            (1, 2, 0, None, 3, Step::Lower),
-            (0, 0, 0, Some(1), 0, wait(1, 3)),
-            (1, 1, 0, Some(2), 3, Step::Fail { needed: 2 }),
-            (0, 2, 1, None, 0, wait(1, 1)),
-            (0, 2, 1, None, 1, Step::Fail { needed: 1 }),
-            (1, 2, 1, None, 1, wait(2, 2)),
-            (1, 2, 1, None, 3, Step::Lower),
-        ] {
-            let (waited, demand_limit) = (seconds(waited), seconds(1));
-            let progress = Progress { acknowledged, counted, demanded, demand_limit, in_failover, waited };
-            assert_eq!(progress.next_step(), expected, "{progress:?}");
+        let count =
+            |is_kind: fn(Follower<'_>) -> bool| listing.followers().filter(|it| is_kind(*it)).count() as u32;
+        Self {
+            is_hidden: false,
+            replicas: count(|follower| follower.is_replica()),
+            answering: count(is_answering_replica),
+            tools: count(|follower| !follower.is_replica()),
+            needs_nudges: count(|follower| follower.number("io-thread") > Some(0)) > 0,
         }
     }
+}
+
+/// One that is still loading its snapshot is listed as online, at offset 0.
+fn is_answering_replica(follower: Follower<'_>) -> bool {
+    follower.is_replica() && follower.is_answering() && follower.number("offset") != Some(0)
 }

@@ -210,9 +210,9 @@ fn if_two_nodes_execute_parts_of_a_request_the_fewer_acknowledgements_count() {
         let mut connection = cluster(&source);
         let deadline = Deadline::new(Instant::now() + LONG, &connection.waker());
         let Response { replies, wait: count, .. } =
-            connection.call_and_wait(&request(&["A", "B"]), Some(&cmd("WAIT")), &deadline);
+            connection.call_and_wait(&request(&["A", "B"]), Some(Wait::new(1, LONG)), &deadline);
         assert_eq!(outcomes(&replies), [text("fine"), text("fine")]);
-        assert_eq!(count.expect("it was asked for").expect("a number"), Value::Int(0));
+        assert_eq!(count.expect("it was asked for").expect("a number"), 0);
     }
 }
 

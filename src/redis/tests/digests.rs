@@ -152,10 +152,10 @@ fn only_refused_calls_are_repeated_and_the_replicas_are_waited_for_again() {
             [&[UNKNOWN_DIGEST, second, ("WAIT", b":1\r\n")], repeated, &[("WAIT", b":0\r\n")]].concat();
         let Response { replies, wait: replicas, .. } = Dialogue::with_digests().play(&steps, |connection| {
             let deadline = Deadline::new(Instant::now() + LONG, &connection.waker());
-            connection.call_and_wait(&request, Some(&cmd("WAIT")), &deadline)
+            connection.call_and_wait(&request, Some(Wait::new(1, LONG)), &deadline)
         });
         assert!(check(replies).iter().all(Result::is_ok));
-        assert!(matches!(replicas, Some(Ok(Value::Int(0)))), "{replicas:?}");
+        assert!(matches!(replicas, Some(Ok(0))), "{replicas:?}");
     }
 }
 

@@ -153,14 +153,13 @@ impl<'a> Case<'a> {
             return describe(&connection.call_again(&mut route, &request, &deadline).expect("it is kept"));
         }
         if self.has("halves") {
-            let sent = connection.begin(&request, None, &deadline);
-            return describe(&connection.finish(&request, None, sent, &deadline).replies);
+            return describe(&connection.call_in_halves(&request, &deadline).replies);
         }
-        let wait = self.has("wait").then(|| cmd("WAIT"));
+        let wait = self.has("wait").then(|| Wait::new(1, LONG));
         let Response { mut replies, wait, mut route, is_outdated, .. } =
-            connection.call_and_wait(&request, wait.as_ref(), &deadline);
+            connection.call_and_wait(&request, wait, &deadline);
         connection.ask_again(&mut route, KEY, &cmd("CHECK"), &deadline);
-        replies.extend(wait);
+        replies.extend(wait.map(|wait| wait.map(|count| Value::Int(count.into()))));
         describe(&replies) + if is_outdated { " outdated" } else { "" }
     }
 }

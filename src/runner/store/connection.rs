@@ -19,13 +19,13 @@ use std::{io, iter};
 use redis::{Cmd, FromRedisValue};
 
 use self::pool::{BorrowLimit, Borrower, ConnectionPool, Loan, WaitOutcome, stopping};
-use self::sharing::{CallBounds, MOST_BYTES, MOST_CALLS};
+use self::sharing::{CallBounds, MOST_CALLS, may_share, respond};
 use self::stall::Stall;
 use super::reply::decode;
 use crate::base::{Instant, os};
 use crate::redis::{
-    CONFIRMATION_LIMIT, CallError, Connection, Deadline, Generation, Reply, Request, Response, ServerId,
-    Usage, slot,
+    CONFIRMATION_LIMIT, CallError, Connection, Deadline, Demand, Generation, Reply, Request, Response,
+    ServerId, Usage, Written, slot,
 };
 use crate::runner::threads::StopSignal;
 
@@ -217,7 +217,7 @@ impl BoundedConnection {
     ) -> Reply {
         let request = Request::one(key, command);
         if self.confirms_all {
-            return self.call_confirmed(limit, &request).swap_remove(0);
+            return self.write_alone(limit, &request).swap_remove(0);
         }
         self.request_until(&Arc::clone(&self.stop), limit, &request)
     }
@@ -290,26 +290,31 @@ impl BoundedConnection {
         if requests.is_empty() {
             return Vec::new();
         }
-        let responses = match self.take_loan(&self.stop, limit) {
-            Ok((loan, end)) => self.send_together(loan, &Vec::from_iter(requests), end),
+        let all = Vec::from_iter(requests);
+        let results = self.take_loan(&self.stop, limit).and_then(|(loan, end)| match self.confirms_all {
+            true => self.write_together(loan, &all, Demand { replicas: 0, end }, None),
+            false => self.send_together(loan, &all, end),
+        });
+        let results = match results {
+            Ok(results) => Vec::from_iter(results.into_iter().map(Ok)),
             Err(error) => requests.iter().map(|_| Err(error.clone())).collect(),
         };
-        requests.iter().zip(responses).map(|(request, response)| self.accept(request, response)).collect()
+        let replies_of = |(request, result)| self.accept(request, result).into_response().replies;
+        requests.iter().zip(results).map(replies_of).collect()
     }
 
     /// Sends a request within the call limit, and returns a reply for each command. It may [share](sharing) its round trip.
     fn call(&mut self, request: &Request) -> Vec<Reply> {
         if self.confirms_all {
-            return self.call_confirmed(self.call_limit, request);
+            return self.write_alone(self.call_limit, request);
         }
-        // A client's calls have more connections to choose from, and on a cluster no call of a runner waits for one.
-        let may_share = matches!(self.borrow_limit.borrower, Borrower::Runner)
+        // A client's reads have more connections to choose from, and on a cluster no call of a runner waits for one.
+        if matches!(self.borrow_limit.borrower, Borrower::Runner)
             && !self.pool.is_cluster()
-            && request.has_plain_replies()
-            && (1..MOST_BYTES).contains(&request.size());
-        if may_share {
-            let response = self.call_with_others(request);
-            return self.accept(request, response);
+            && may_share(request)
+        {
+            let result = self.call_with_others(request);
+            return self.accept(request, result).response.replies;
         }
         self.with_connection(&Arc::clone(&self.stop), self.call_limit, request, |connection, deadline| {
             connection.call_and_wait(request, None, deadline)
@@ -317,40 +322,42 @@ impl BoundedConnection {
     }
 
     /// Sends a request along with those that wait for a connection, or lets another thread send it.
-    fn call_with_others(&self, request: &Request) -> Result<Response, CallError> {
-        let end = self.deadline.min(Instant::now() + self.call_limit);
-        let generation = self.pinned.as_ref().map(|pinned| pinned.generation);
-        let bounds = CallBounds { end, slack: self.call_limit / 4, stop: Arc::clone(&self.stop), generation };
-        let loan = match self.pool.lend(self.borrow_limit, &self.stop, end, Some((request, &bounds)))? {
-            WaitOutcome::Served(loan) => loan,
-            WaitOutcome::Taken(response) => return response.wait(),
-        };
+    fn call_with_others(&self, request: &Request) -> Result<Written, CallError> {
+        let bounds = self.bounds(self.deadline.min(Instant::now() + self.call_limit));
+        let loan =
+            match self.pool.lend(self.borrow_limit, &self.stop, bounds.end, Some((request, &bounds)))? {
+                WaitOutcome::Served(loan) => loan,
+                WaitOutcome::Taken(response) => return response.wait(),
+            };
 
         let others = loan.take_waiting_calls(request, &bounds);
         let requests = Vec::from_iter(iter::once(request).chain(others.iter().map(|other| &other.request)));
-        let mut responses = self.send_together(loan, &requests, end);
-        for (other, response) in others.into_iter().zip(responses.drain(1..)) {
-            other.respond(response);
-        }
-        responses.swap_remove(0)
+        let results = self.send_together(loan, &requests, bounds.end);
+        respond(others, results)
     }
 
-    /// Sends requests in one round trip, and returns a response to each.
+    /// The bounds of a call that must end by then.
+    fn bounds(&self, end: Instant) -> CallBounds {
+        let generation = self.pinned.as_ref().map(|pinned| pinned.generation);
+        CallBounds {
+            end,
+            slack: self.call_limit / 4,
+            stop: Arc::clone(&self.stop),
+            generation,
+            confirmation: None,
+        }
+    }
+
+    /// Sends requests in one round trip, and returns a result for each.
     fn send_together(
         &self,
         loan: Loan<'_>,
         requests: &[&Request],
         end: Instant,
-    ) -> Vec<Result<Response, CallError>> {
-        let send = |connection: &mut Connection, deadline: &Deadline| match self.confirms_all {
-            true => Self::call_and_confirm(connection, requests, end, deadline),
-            false => connection.call_together(requests, deadline),
-        };
-        let last = if self.confirms_all { self.last_confirmation() } else { end };
-        match self.use_loan(loan, &self.stop, last, requests, send) {
-            Ok(responses) => responses.into_iter().map(Ok).collect(),
-            Err(error) => requests.iter().map(|_| Err(error.clone())).collect(),
-        }
+    ) -> Result<Vec<Written>, CallError> {
+        self.use_loan(loan, &self.stop, end, requests, |connection, deadline| {
+            connection.call_together(requests, deadline).into_iter().map(Written::from).collect()
+        })
     }
 
     /// Borrows a connection for `send`, and returns a reply for each command. The limit includes the wait for the
@@ -365,36 +372,44 @@ impl BoundedConnection {
         if request.len() == 0 {
             return Vec::new();
         }
-        let send = |connection: &mut Connection, deadline: &Deadline| [send(connection, deadline)];
-        let responses = self
+        let send = |connection: &mut Connection, deadline: &Deadline| [send(connection, deadline).into()];
+        let results = self
             .take_loan(stop, limit)
             .and_then(|(loan, end)| self.use_loan(loan, stop, end, &[request], send));
-        self.accept(request, responses.map(|[response]| response))
+        self.accept(request, results.map(|[result]| result)).response.replies
     }
 
     /// Borrows a connection for a call with this time limit, and returns it with the end of that call.
+    fn take_loan(&self, stop: &StopSignal, limit: Duration) -> Result<(Loan<'_>, Instant), CallError> {
+        match self.wait_in_line(limit, |end| self.pool.lend(self.borrow_limit, stop, end, None))? {
+            (WaitOutcome::Served(loan), end) => Ok((loan, end)),
+            (WaitOutcome::Taken(_), _) => unreachable!("no call was offered"),
+        }
+    }
+
+    /// Calls `lend` with the end of a call that has this time limit, and returns both.
     ///
     /// If a client's connections are all waiting for a replica, that time is added here too.
-    fn take_loan(&self, stop: &StopSignal, limit: Duration) -> Result<(Loan<'_>, Instant), CallError> {
-        let lend = |end| match self.pool.lend(self.borrow_limit, stop, end, None)? {
-            WaitOutcome::Served(loan) => Ok(loan),
-            WaitOutcome::Taken(_) => unreachable!("no call was offered"),
-        };
+    fn wait_in_line<T>(
+        &self,
+        limit: Duration,
+        lend: impl Fn(Instant) -> Result<T, CallError>,
+    ) -> Result<(T, Instant), CallError> {
         let began = Instant::now();
         let limit = self.stall.as_ref().map_or(limit, |stall| stall.limit(limit, began));
         let end = self.deadline.min(began + limit);
         let is_client = matches!(self.borrow_limit.borrower, Borrower::Client);
         match lend(end) {
             Err(_) if is_client && self.pool.endpoint.has_awaited_replicas_since(began) => {
-                let loan = lend(end + CONFIRMATION_LIMIT)?;
-                Ok((loan, end + began.elapsed()))
+                let end = end + CONFIRMATION_LIMIT;
+                Ok((lend(end)?, end))
             }
-            loan => Ok((loan?, end)),
+            outcome => Ok((outcome?, end)),
         }
     }
 
     /// Lets `send` execute these requests on a borrowed connection, and gives that back. Fails if the stop has come.
-    fn use_loan<R: AsRef<[Response]>>(
+    fn use_loan<R: AsRef<[Written]>>(
         &self,
         mut loan: Loan<'_>,
         stop: &StopSignal,
@@ -414,37 +429,35 @@ impl BoundedConnection {
         let began = Instant::now();
         let responses = send(&mut loan.connection, &deadline);
         if let Some(stall) = &self.stall {
-            match responses.as_ref().iter().all(|response| response.replies.iter().all(Result::is_ok)) {
+            match responses.as_ref().iter().all(|it| it.response.replies.iter().all(Result::is_ok)) {
                 true => stall.note_success(began.elapsed()),
                 false => stall.note_failure(began.elapsed(), self.call_limit, Instant::now()),
             }
         }
 
         // Tell the pool whether the server could be reached, and give the connection back.
-        loan.note_outage(&responses.as_ref()[0].replies);
+        loan.note_outage(&responses.as_ref()[0].response.replies);
         loan.keep(&self.stop);
         Ok(responses)
     }
 
-    /// Notes what a response says about the connection, and returns a reply for each command.
-    fn accept(&mut self, request: &Request, response: Result<Response, CallError>) -> Vec<Reply> {
-        if let (Some(pinned), Ok(response)) = (&mut self.pinned, &response) {
-            pinned.has_refused |= response.is_outdated;
+    /// Notes what a result says about the connection. If the request was not sent, each command gets that error.
+    fn accept(&mut self, request: &Request, result: Result<Written, CallError>) -> Written {
+        let written = result.unwrap_or_else(|error| {
+            let mut unsent = Written::default();
+            unsent.response.replies = vec![Err(error); request.len()];
+            unsent
+        });
+        if let Some(pinned) = &mut self.pinned {
+            pinned.has_refused |= written.response.is_outdated;
         }
-        let replies =
-            response.map_or_else(|error| vec![Err(error); request.len()], |response| response.replies);
-        self.note_descriptor_refusal(replies)
-    }
-
-    /// Notes whether the system refused a descriptor, and passes the replies on.
-    fn note_descriptor_refusal(&mut self, replies: Vec<Reply>) -> Vec<Reply> {
-        match replies.first() {
+        match written.response.replies.first() {
             Some(Err(error)) if lacks_descriptor(error) => {
                 self.refused_since.get_or_insert_with(Instant::now);
             }
             _ => self.refused_since = None,
         }
-        replies
+        written
     }
 }
 

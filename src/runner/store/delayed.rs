@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::dispatch::parts::{MAX_TASKS_IN_PART, PartSender, PartSplitter};
 use super::dispatch::{MAX_TASKS_IN_SCRIPT, dispatching};
+use super::inspect::find::due_micros_of;
 use super::reply::decode;
 use super::{DelayedSet, QueueKeys, Script, Session, script};
 use crate::redis::Reply;
@@ -62,7 +63,12 @@ impl DelayedStore<'_> {
         let send_part = |sender: &mut PartSender<'_>, drafts: &[&DelayedDraft]| {
             // If a reply is lost, only a task with an idempotency key can safely be sent again.
             let has_idempotency_key = |draft: &DelayedDraft| draft.fingerprint.is_some();
-            let script = |drafts: &[&DelayedDraft], _: Option<&str>| dispatch_script(keys, set, due, drafts);
+            let script = |drafts: &[&DelayedDraft], kept_id: Option<&str>| {
+                // With the due time of its id, a repeat is the same member of the set.
+                let kept_due =
+                    kept_id.and_then(due_micros_of).map(|micros| DueTime::At(Duration::from_micros(micros)));
+                dispatch_script(keys, set, kept_due.unwrap_or(due), drafts)
+            };
             sender.send_repeating(drafts, MAX_TASKS_IN_SCRIPT, has_idempotency_key, script)
         };
         let read_reply = |draft: DelayedDraft, reply: Reply| {

@@ -1,5 +1,6 @@
 //! A queue that is bound to a connection. `subjects.rs` lists what can be asked of it.
 
+use std::iter;
 use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, cmd};
@@ -8,7 +9,9 @@ use super::connection::BoundedConnection;
 use super::keys::QueueKeys;
 use super::queue::QueueStore;
 use super::reply::int;
-use crate::redis::{CallError, Info, Outcome, Reply, Request, ServerId, evicts_only_expiring_keys};
+use crate::redis::{
+    CallError, Info, Outcome, Repeat, Reply, Request, Round, ServerId, evicts_only_expiring_keys,
+};
 use crate::runner::error::{Error, ErrorKind};
 
 /// One queue, and the connection on which a thread works with it.
@@ -112,12 +115,11 @@ impl Session<'_> {
     }
 
     /// Sends a script that may be repeated, and waits until the replicas have its writes: at least this many.
-    pub(super) fn send_to_replicas(&mut self, key: &str, eval: &Cmd, replicas: u32) -> Reply {
-        // The request has one command, and so one reply.
-        let request = || Request::one(key, eval);
+    pub(super) fn send_to_replicas(&mut self, key: &str, eval: &Cmd, repeat: Repeat, replicas: u32) -> Reply {
+        let request = |_: &Round<'_>| Request::one(key, eval);
         self.connection
-            .send_durably(&request(), replicas, || (), |replies| replies, |_| request())
-            .swap_remove(0)
+            .write_repeatable(iter::once(repeat), replicas, request, |_, replies| replies, None)
+            .remove(0)
     }
 
     /// Whether the key exists. An error names the key.

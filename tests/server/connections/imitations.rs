@@ -28,6 +28,28 @@ pub(crate) const AZURE: Imitation = Imitation {
     ..REDIS
 };
 
+/// It lists one placeholder, whether or not it has a replica. Source: public dumps of Redis Enterprise and Azure Managed Redis.
+pub(crate) const ENTERPRISE: Imitation = Imitation {
+    rewrite: r"
+        local placeholder = 'connected_slaves:1\r\nslave0:ip=0.0.0.0,port=0,state=online,offset=0,lag=0'
+        return (text:gsub('\nslave%d:[^\n]*', ''):gsub('connected_slaves:%d+', placeholder))",
+    ..REDIS
+};
+
+/// Redis itself, while a replica loads its snapshot.
+pub(crate) const LOADING_REPLICA: Imitation = Imitation {
+    rewrite: r"
+        local replica = 'connected_slaves:1\r\nslave0:ip=127.0.0.1,port=1,state=online,offset=0,lag=0'
+        return (text:gsub('connected_slaves:0', replica))",
+    ..REDIS
+};
+
+/// Redis itself, if the follower whose port is in the key `tool` were a migration tool.
+pub(crate) const MIGRATION: Imitation = Imitation {
+    rewrite: r"return (text:gsub(',port=' .. real.call('GET', 'tool') .. ',', ',port=0,'))",
+    ..REDIS
+};
+
 /// It has no `run_id` or `master_replid2`, and its cache mode has a policy of its own. Source: its server_family.cc.
 pub(crate) const DRAGONFLY_CACHE: Imitation = Imitation {
     rewrite: r"

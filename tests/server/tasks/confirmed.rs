@@ -1,5 +1,9 @@
 //! With default options, `Ok` means that the replicas have it.
 
+mod counting;
+mod interruptions;
+mod sharing;
+
 use std::thread;
 
 use harness::replicas::{acknowledge, ok};
@@ -149,14 +153,14 @@ fn without_a_replica_a_dispatch_waits_for_nothing() {
 }
 
 #[test]
-fn a_server_that_refuses_to_wait_takes_tasks_and_the_log_says_once_what_that_risks() {
+fn a_server_that_refuses_to_wait_takes_tasks_and_the_log_says_so_once_if_it_has_a_replica() {
     in_own_process(|| {
-        let (servers, logged) = (Replicas::start(1), warnings());
-        for (number, rights) in [["-wait", "+info"], ["+wait", "-info"]].into_iter().enumerate() {
-            ok(&servers.master, &[&["ACL", "SETUSER", "default"], &rights[..]].concat());
-            let client = client(&servers.master.url());
+        let (alone, servers, logged) = (Server::start(), Replicas::start(1), warnings());
+        for (server, rights, warnings) in [(&alone, "-info", 0), (&servers.master, "+info", 1)] {
+            ok(server, &["ACL", "SETUSER", "default", "-wait", rights]);
+            let client = client(&server.url());
             (0..5).for_each(|number| _ = plain().dispatch(&client, &number).expect("it succeeds"));
-            assert_eq!(logged.with("a failover can lose the latest ones").len(), number + 1, "{rights:?}");
+            assert_eq!(logged.with("a failover can lose the latest ones").len(), warnings, "{rights}");
         }
     });
 }

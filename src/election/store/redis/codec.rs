@@ -16,12 +16,8 @@ use crate::election::model::{
     JobAnswer, JobScript, LeaseOperation, LeaseScript, Progress, ScriptReply, Strictness, holder_text,
     parse_token,
 };
-use crate::election::store::evaluation::ReplicaWait;
 use crate::election::store::loss::undated;
 use crate::redis::{CallError, ErrorClass, ErrorCode, Outcome, Reply, shortened};
-
-/// How many replicas have acknowledged a batch, or why that is unknown.
-pub(super) type Acknowledgements = Result<u32, CallError>;
 
 #[cfg(test)]
 thread_local! {
@@ -438,18 +434,6 @@ fn parse_counted(items: &[Value]) -> Option<CountedReplicas> {
         _ => return None,
     };
     Some(CountedReplicas { replicas: u32::try_from(*replicas).ok()?, missing_since })
-}
-
-pub(super) fn wait_command(wait: ReplicaWait) -> Cmd {
-    redis::cmd("WAIT").arg(wait.replicas).arg(millis(wait.limit)).take()
-}
-
-/// Reads the reply to `WAIT`: how many replicas have acknowledged the request.
-pub(super) fn replica_count(reply: Reply) -> Acknowledgements {
-    match reply? {
-        Value::Int(count) => Ok(u32::try_from(count).unwrap_or(0)),
-        _ => Ok(0),
-    }
 }
 
 pub(super) fn text(value: &Value) -> Option<&str> {

@@ -9,10 +9,7 @@ mod server;
 mod strict;
 mod volunteer;
 
-use std::slice;
 use std::time::Duration;
-
-use redis::Cmd;
 
 use super::codec::{command, may_note_loss, read_reply, takes_claim};
 use super::forecast::WinForecast;
@@ -22,8 +19,8 @@ use crate::election::rules::succession::HEAD_START;
 use crate::election::store::Session;
 use crate::election::store::loss::first_ages;
 use crate::redis::{
-    CallError, CallRoute, ClaimedAges, Connection, Deadline, Lookups, Outcome, Reply, Request, Response,
-    Waker,
+    Acknowledgements, CallError, CallRoute, ClaimedAges, Connection, Deadline, Lookups, Outcome, Reply,
+    Request, Response, Wait, Waker,
 };
 
 type Replies = Vec<Result<ScriptReply, CallError>>;
@@ -49,7 +46,7 @@ struct FirstExchange<'a> {
     took: Duration,
     /// Whether the call before has left its attempts to this one.
     is_continued: bool,
-    replica_wait: Option<&'a Cmd>,
+    replica_wait: Option<Wait<'a>>,
 }
 
 /// How far a call has come whose attempts had too little time to date the server's last change and use that.
@@ -77,17 +74,19 @@ impl Session for RedisSession {
 
     fn execute_confirmed(
         &mut self,
-        operation: &LeaseOperation,
+        batch: &[LeaseOperation],
         limit: Duration,
-    ) -> Result<Answer, CallError> {
-        let reply = self.connection.call_confirmed(operation.group.lease(), &command(operation), || limit);
-        let reply = self.read_replies(slice::from_ref(operation), vec![reply]).pop();
-        let answer = reply.expect("one reply for each operation")?.answer;
-        if answer == Answer::Outdated {
+    ) -> Vec<Result<Answer, CallError>> {
+        let commands = Vec::from_iter(batch.iter().map(command));
+        let replies =
+            self.connection.write_repeatable(batch[0].group.lease(), &Vec::from_iter(&commands), || limit);
+        let results =
+            Vec::from_iter(self.read_replies(batch, replies).into_iter().map(|reply| Ok(reply?.answer)));
+        if results.iter().flatten().any(|answer| *answer == Answer::Outdated) {
             // This may be a former primary. A new connection looks for the present one.
             self.connection.disconnect();
         }
-        Ok(answer)
+        results
     }
 
     fn waker(&self) -> Waker {
@@ -156,9 +155,9 @@ impl RedisSession {
     fn exchange(
         &mut self,
         batch: &[LeaseOperation],
-        replica_wait: Option<&Cmd>,
+        replica_wait: Option<Wait<'_>>,
         deadline: &Deadline,
-    ) -> (Replies, Option<Reply>, CallRoute) {
+    ) -> (Replies, Option<Acknowledgements>, CallRoute) {
         if batch.is_empty() {
             return (Vec::new(), None, CallRoute::default());
         }

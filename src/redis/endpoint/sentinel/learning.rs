@@ -81,6 +81,16 @@ impl Sentinels {
         }
     }
 
+    /// Whether a Sentinel that has not been heard yet may be promoting a replica: they list more than the server's `followers`.
+    pub(in crate::redis) fn may_hide_failover(&self, followers: u32) -> bool {
+        let answers = self.answers();
+        let lists_more =
+            answers.namings.iter().flatten().any(|naming| naming.vote.replicas > Some(followers));
+        let is_any_unheard = answers.polls.iter().any(|poll| poll.last_began_at.is_none());
+        drop(answers);
+        lists_more && (is_any_unheard || self.is_learning())
+    }
+
     fn is_learning(&self) -> bool {
         let votes = Vec::from_iter(self.answers().namings.iter().flatten().map(|naming| naming.vote.clone()));
         let is_needed =

@@ -103,15 +103,9 @@ impl Context {
         }
 
         let (client, fetched) = (self.client().for_queue(self.queue())?, &self.entry);
-        // Progress is only shown, so it need not survive a failover.
-        let is_checkpoint = matches!(update, RunUpdate::Checkpoint(_));
         let save =
             |session: &mut Session<'_>| session.runs().save(fetched.entry(), &fetched.batch.consumer, update);
-        if !fetched.is_foreign()
-            && client.with_session(
-                |session| if is_checkpoint { session.confirming(save) } else { save(session) },
-            )?
-        {
+        if !fetched.is_foreign() && client.with_session(save)? {
             return Ok(());
         }
         fetched.batch.set_lost(self.entry.index);

@@ -30,6 +30,8 @@ const OUTAGE_BACKOFF: Backoff = Backoff::quick_then_slow(Duration::ZERO, Duratio
 pub(crate) enum Borrower {
     Runner,
     Client,
+    /// A client that waits for replicas. It shares the client's limit, but leaves one connection to reads.
+    Writer,
 }
 
 /// A kind of borrower, and the most connections that this kind may have at once.
@@ -37,6 +39,16 @@ pub(crate) enum Borrower {
 pub(crate) struct BorrowLimit {
     pub(crate) borrower: Borrower,
     pub(crate) limit: u32,
+}
+
+impl BorrowLimit {
+    /// The same limit, for a call that waits for replicas.
+    pub(super) fn for_write(self) -> Self {
+        match self.borrower {
+            Borrower::Runner => self,
+            Borrower::Client | Borrower::Writer => Self { borrower: Borrower::Writer, ..self },
+        }
+    }
 }
 
 /// Opens connections as they are needed, and serves waiting callers in order.
@@ -52,7 +64,7 @@ struct Connections {
     /// With the time of their last use, the most recent last.
     idle: Vec<(Connection, Instant)>,
     /// How many are lent out, indexed by [`Borrower`].
-    lent: [u32; 2],
+    lent: [u32; 3],
     waiting: VecDeque<Caller>,
     /// When an additional connection last failed to open. See [`GROWTH_PAUSE`].
     refused_at: Option<Instant>,
@@ -260,7 +272,7 @@ impl Default for Connections {
     fn default() -> Self {
         Self {
             idle: Vec::new(),
-            lent: [0; 2],
+            lent: [0; 3],
             waiting: VecDeque::new(),
             refused_at: None,
             outage: OutageGate::new(OUTAGE_BACKOFF, 1),
@@ -276,14 +288,19 @@ impl Connections {
     }
 
     fn is_any_lent(&self) -> bool {
-        self.lent != [0; 2]
+        self.lent != [0; 3]
     }
 
     /// The caller that has waited longest among those that can be served now.
     fn next_caller(&self) -> Option<&Thread> {
         let may_open =
             || !self.is_any_lent() || self.refused_at.is_none_or(|at| at.elapsed() >= GROWTH_PAUSE);
-        let is_below = |BorrowLimit { borrower, limit }| self.lent[borrower as usize] < limit;
+        let [of_runner, of_client, of_writers] = self.lent;
+        let is_below = |BorrowLimit { borrower, limit }| match borrower {
+            Borrower::Runner => of_runner < limit,
+            Borrower::Client => of_client + of_writers < limit,
+            Borrower::Writer => of_client + of_writers < limit && of_writers < (limit - 1).max(1),
+        };
         let caller = self.waiting.iter().find(|caller| is_below(caller.borrow_limit))?;
         (!self.idle.is_empty() || may_open()).then_some(&caller.thread)
     }

@@ -1,8 +1,9 @@
-//! A runner's calls that wait for a connection share its next round trip.
+//! Calls that wait for a connection share its next round trip: those of a runner, and the writes of a client.
 //!
 //! Each queue has threads of its own, and on a single server they all use the same few connections. If their calls took turns,
 //! each would wait for a round trip of every queue. So a caller that has to wait leaves its call in the pool's line. Whoever gets
-//! the next connection sends the waiting calls along with its own, and passes their responses on.
+//! the next connection sends the waiting calls along with its own, and passes their responses on. Writes also share
+//! their wait for replicas, so a distant one caps no rate.
 
 use std::sync::Arc;
 use std::thread::{self, Thread};
@@ -11,7 +12,7 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded};
 
 use crate::base::Instant;
-use crate::redis::{CallError, ErrorClass, Generation, Outcome, Request, Response};
+use crate::redis::{CallError, ErrorClass, Generation, Outcome, Request, Written};
 use crate::runner::threads::StopSignal;
 
 /// The most calls of any kind in one round trip. The server may run them all before it turns to another client.
@@ -29,13 +30,29 @@ pub(super) struct CallBounds {
     pub(super) stop: Arc<StopSignal>,
     /// The only generation in which it may be sent.
     pub(super) generation: Option<Generation>,
+    /// `None` unless it waits for replicas.
+    pub(super) confirmation: Option<Confirmation>,
+}
+
+/// What writes must have in common to share a wait for replicas.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Confirmation {
+    pub(super) demanded: u32,
+    /// Only on a cluster.
+    pub(super) slot: Option<u16>,
+}
+
+/// Whether a request can go along with others without harming them.
+pub(super) fn may_share(request: &Request) -> bool {
+    request.has_plain_replies() && (1..MOST_BYTES).contains(&request.size())
 }
 
 impl CallBounds {
     /// Whether a round trip within these bounds also keeps `other`.
     pub(super) fn keeps(&self, other: &Self) -> bool {
         let is_in_time = self.end <= other.end && other.end <= self.end + other.slack;
-        is_in_time && Arc::ptr_eq(&self.stop, &other.stop) && self.generation == other.generation
+        let is_alike = self.generation == other.generation && self.confirmation == other.confirmation;
+        is_in_time && is_alike && Arc::ptr_eq(&self.stop, &other.stop)
     }
 }
 
@@ -45,11 +62,11 @@ pub(super) struct WaitingCall {
     pub(super) request: Request,
     pub(super) bounds: CallBounds,
     caller: Thread,
-    response: Sender<Result<Response, CallError>>,
+    response: Sender<Result<Written, CallError>>,
 }
 
 /// The response to a [`WaitingCall`].
-pub(super) struct AwaitedResponse(Receiver<Result<Response, CallError>>);
+pub(super) struct AwaitedResponse(Receiver<Result<Written, CallError>>);
 
 impl WaitingCall {
     /// A call of the current thread.
@@ -59,17 +76,30 @@ impl WaitingCall {
             Self { request: request.clone(), bounds: bounds.clone(), caller: thread::current(), response };
         (call, AwaitedResponse(awaited))
     }
+}
 
-    pub(super) fn respond(self, response: Result<Response, CallError>) {
+/// Takes the results of a round trip, or why there was none. Passes those of the `others` on, and returns the first.
+pub(super) fn respond(
+    others: Vec<WaitingCall>,
+    results: Result<Vec<Written>, CallError>,
+) -> Result<Written, CallError> {
+    let mut results = results.map(Vec::into_iter);
+    let mut next = || match &mut results {
+        Ok(results) => Ok(results.next().expect("one result for each request")),
+        Err(error) => Err(error.clone()),
+    };
+    let own = next();
+    for other in others {
         // There is room for this one message, and the caller waits for it.
-        self.response.try_send(response).ok();
-        self.caller.unpark();
+        other.response.try_send(next()).ok();
+        other.caller.unpark();
     }
+    own
 }
 
 impl AwaitedResponse {
     /// Waits for the thread that has taken the call. Its round trip [keeps](CallBounds::keeps) this call's bounds.
-    pub(super) fn wait(self) -> Result<Response, CallError> {
+    pub(super) fn wait(self) -> Result<Written, CallError> {
         self.0.recv().unwrap_or_else(|_| {
             Err(CallError::new(
                 Outcome::Unknown,
@@ -142,7 +172,13 @@ mod tests {
     #[test]
     fn a_round_trip_takes_no_call_whose_bounds_it_would_break() {
         let now = Instant::now();
-        let own = CallBounds { end: now + CAP, slack: CAP / 4, stop: Arc::default(), generation: Some(1) };
+        let own = CallBounds {
+            end: now + CAP,
+            slack: CAP / 4,
+            stop: Arc::default(),
+            generation: Some(1),
+            confirmation: None,
+        };
         assert!(own.keeps(&own));
         assert!(own.keeps(&CallBounds { end: own.end + Duration::from_secs(1), ..own.clone() }));
 
@@ -151,6 +187,8 @@ mod tests {
         assert!(!own.keeps(&CallBounds { stop: Arc::default(), ..own.clone() }));
         assert!(!own.keeps(&CallBounds { generation: Some(2), ..own.clone() }));
         assert!(!own.keeps(&CallBounds { generation: None, ..own.clone() }));
+        let confirmation = Some(Confirmation { demanded: 0, slot: None });
+        assert!(!own.keeps(&CallBounds { confirmation, ..own.clone() }));
     }
 
     #[test]

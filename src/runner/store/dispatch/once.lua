@@ -16,6 +16,18 @@ local sent_count, window, headers, values = tonumber(ARGV[2]), ARGV[3], ARGV[4],
 local sent_keys, lock_keys = slice(KEYS, 2, 1 + sent_count), slice(KEYS, 2 + sent_count)
 local kept_id = #values == 4 and values[4]
 
+-- Whether the stream has the task that is sent again. Only a random id is sure to be its own. A producer's ACL may lack XRANGE.
+local function has_survived(id)
+  local is_random = string.match(id, '^%d+%-%d%d%d%d%d%d%d%d%d%d$')
+  return is_random and redis.pcall('XRANGE', queue.stream, id, id)[1]
+end
+
+if kept_id and has_survived(kept_id) then
+  -- WAIT needs a write to cover the first one.
+  redis.pcall('PUBLISH', 'taskrunner:repeated', '')
+  return {kept_id}
+end
+
 local idempotency = open_idempotency(sent_keys, window)
 local ids, fields = {}, headers ~= '' and {'headers', headers} or {}
 if kept_id then add_retry_field(fields, first_retry_field(kept_id)) end

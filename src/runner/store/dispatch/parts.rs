@@ -1,13 +1,10 @@
 //! Sending any number of tasks, in parts of a bounded size.
 
 use std::iter::{self, Fuse, Peekable};
-use std::time::Duration;
 
 use redis::{Cmd, Value};
 
-use crate::base::Instant;
-use crate::redis::{Outcome, Reply, Request};
-use crate::runner::backoff::BACKOFF;
+use crate::redis::{Outcome, Repeat, Reply, Request, Round};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::AnyTask;
 use crate::runner::store::BoundedConnection;
@@ -81,13 +78,15 @@ impl<'a> PartSender<'a> {
 
         while !part.is_empty() {
             // The sender prepares the next part while it waits for the server, if it can.
+            let may_have_more = parts.tasks.size_hint().1 != Some(0);
             let mut next = None;
             let mut prepare_next = || {
                 if next.is_none() {
                     next = Some(parts.next_part());
                 }
             };
-            let mut sender = PartSender { connection, replicas, key, meanwhile: Some(&mut prepare_next) };
+            let meanwhile = may_have_more.then_some(&mut prepare_next as &mut dyn FnMut());
+            let mut sender = PartSender { connection, replicas, key, meanwhile };
             let replies = send_part(&mut sender, &Vec::from_iter(part.iter().flatten()));
             let next = next.unwrap_or_else(|| parts.next_part());
 
@@ -114,41 +113,17 @@ impl<'a> PartSender<'a> {
     /// Sends one command for every `per_command` tasks, all in one round trip, and returns a reply for each task.
     ///
     /// A command must reply with a list that has a value for each of its tasks, or with just the value for a single task.
-    /// After a failover, each task is sent again by itself, and `command` gets any id that the former primary has given it.
-    pub(crate) fn send<T>(
+    /// A task that a former primary has given an id is sent again by itself, and `command` gets that id.
+    pub(crate) fn send<T: Copy>(
         &mut self,
         tasks: &[T],
         per_command: usize,
-        mut command: impl FnMut(&[T], Option<&str>) -> Cmd,
+        command: impl FnMut(&[T], Option<&str>) -> Cmd,
     ) -> Vec<Reply> {
-        let mut request = Request::about(self.key);
-        for chunk in tasks.chunks(per_command) {
-            request.add(&command(chunk, None));
-        }
-
-        // Turns one reply for each command into one for each task.
-        let split_replies = |replies: Vec<Reply>| {
-            let per_command = if replies.len() == tasks.len() { 1 } else { per_command };
-            let by_command = replies.into_iter().zip(tasks.chunks(per_command));
-            by_command.flat_map(|(reply, chunk)| split_reply(reply, chunk.len())).collect()
-        };
-        let meanwhile = || {
-            if let Some(meanwhile) = &mut self.meanwhile {
-                meanwhile();
-            }
-        };
-        let resend = |replies: &[Reply]| {
-            let mut request = Request::about(self.key);
-            for (task, reply) in tasks.chunks(1).zip(replies) {
-                request.add(&command(task, reply.as_ref().ok().and_then(text)));
-            }
-            request
-        };
-        self.connection.send_durably(&request, self.replicas, meanwhile, split_replies, resend)
+        self.send_repeating(tasks, per_command, |_| false, command)
     }
 
-    /// Like [`send`](Self::send), but sends a repeatable task again while its outcome is unknown, for two call
-    /// limits (timeouts of a call) in all. A task keeps its first error unless a repeat succeeds.
+    /// Like [`send`](Self::send), but a repeatable task is also sent again while its outcome is unknown.
     pub(crate) fn send_repeating<T: Copy>(
         &mut self,
         tasks: &[T],
@@ -156,38 +131,26 @@ impl<'a> PartSender<'a> {
         is_repeatable: impl Fn(T) -> bool,
         mut command: impl FnMut(&[T], Option<&str>) -> Cmd,
     ) -> Vec<Reply> {
-        let deadline = Instant::now() + 2 * self.connection.call_limit();
-        let mut replies = self.send(tasks, per_command, &mut command);
+        let until_answered = self.connection.until_answered();
+        let repeats =
+            tasks.iter().map(|task| if is_repeatable(*task) { until_answered } else { Repeat::WithItsReply });
+        let per_command_in = |round: &Round<'_>| {
+            if round.writes.iter().any(|(_, answer)| answer.is_some()) { 1 } else { per_command }
+        };
 
-        let mut backoff = BACKOFF;
-        let mut pause = Duration::ZERO;
-        loop {
-            // The tasks to send again, and their places in `replies`. The first repeat follows without a pause.
-            let (unknown_replies, unknown_tasks): (Vec<_>, Vec<T>) = replies
-                .iter_mut()
-                .zip(tasks)
-                .filter(|(reply, task)| is_repeatable(**task) && is_unknown(reply))
-                .unzip();
-            // `pause_before` sleeps. It returns false if the deadline would pass, or the connection is stopping.
-            if unknown_tasks.is_empty() || !self.connection.pause_before(pause, deadline) {
-                return replies;
-            }
-
-            let new_replies = self.connection.until(deadline, |connection| {
-                PartSender::new(connection, self.replicas, self.key).send(
-                    &unknown_tasks,
-                    per_command,
-                    &mut command,
-                )
+        let request = |round: &Round<'_>| {
+            let commands = round.writes.chunks(per_command_in(round)).map(|writes| {
+                let chunk = Vec::from_iter(writes.iter().map(|(position, _)| tasks[*position]));
+                command(&chunk, writes[0].1.and_then(text))
             });
-            for (reply, new_reply) in unknown_replies.into_iter().zip(new_replies) {
-                // A repeat that fails says nothing about the first attempt.
-                if new_reply.is_ok() {
-                    *reply = new_reply;
-                }
-            }
-            pause = backoff.next();
-        }
+            Request::about(self.key).with(commands)
+        };
+        let split = |round: &Round<'_>, replies: Vec<Reply>| {
+            let by_command = replies.into_iter().zip(round.writes.chunks(per_command_in(round)));
+            by_command.flat_map(|(reply, writes)| split_reply(reply, writes.len())).collect()
+        };
+        let meanwhile = self.meanwhile.as_mut().map(|meanwhile| &mut **meanwhile as &mut dyn FnMut());
+        self.connection.write_repeatable(repeats, self.replicas, request, split, meanwhile)
     }
 }
 

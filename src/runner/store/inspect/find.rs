@@ -104,7 +104,7 @@ impl InspectedQueue<'_> {
 }
 
 /// The due time at the start of a delayed task's id: a version 8 UUID with 48 bits of Unix ms and 12 bits of µs.
-fn due_micros_of(id: &str) -> Option<u64> {
+pub(in crate::runner::store) fn due_micros_of(id: &str) -> Option<u64> {
     let (high, _) = uuid::Uuid::try_parse(id).ok().filter(|id| id.get_version_num() == 8)?.as_u64_pair();
     Some((high >> 16) * 1000 + (high & 0xfff))
 }

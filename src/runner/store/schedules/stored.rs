@@ -14,6 +14,7 @@ use super::group::Removals;
 use super::replaced::ReplacedSchedule;
 use super::{SCHEDULES_PER_CALL, ScheduleStore, not_read, parse_missed};
 use crate::lua::constants::NEVER_DUE_SCORE;
+use crate::redis::Repeat;
 use crate::runner::error::Error;
 use crate::runner::model::{DeclaredSchedule, ScheduleRecord};
 use crate::runner::store::reply::{array, decode, list, malformed, text, unsigned};
@@ -143,7 +144,10 @@ impl ScheduleStore<'_> {
         eval.arg(first_due.unwrap_or(NEVER_DUE_SCORE)).arg(self.session.keys.schedules_channel());
         eval.arg(continues_from.map(|time| time.to_string()).unwrap_or_default()).arg(was_moved);
         eval.arg(claim.unwrap_or_default());
-        let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).map_err(failed)?;
+        let reply = self
+            .session
+            .send_to_replicas(&keys[0], &eval, Repeat::AfterFailover, replicas)
+            .map_err(failed)?;
         if reply == Value::Nil {
             self.check_undeclared("set", name)?;
             return Ok(SetOutcome::Unclaimed);
@@ -165,7 +169,8 @@ impl ScheduleStore<'_> {
         let keys = self.stored_keys();
         let mut eval = REMOVE_STORED.eval(&keys.each_ref().map(String::as_str));
         eval.arg(claim).arg(names);
-        let reply = self.session.send_to_replicas(&keys[0], &eval, replicas).and_then(decode);
+        let reply =
+            self.session.send_to_replicas(&keys[0], &eval, Repeat::AfterFailover, replicas).and_then(decode);
         reply.map_err(|error| Error::call(format!("remove a schedule from {:?}", keys[0]), error))
     }
 

@@ -7,6 +7,7 @@ use redis::Value;
 
 use super::records::RecordName;
 use crate::base::log;
+use crate::redis::Repeat;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{BatchInfo, PreparedTask};
 use crate::runner::store::pack::Packer;
@@ -131,7 +132,7 @@ impl BatchStore<'_> {
         let mut eval = eval_ending(store, CHANGE_BATCH, &[]);
         eval.arg(change.name()).arg(id).arg(change.value()).arg(keys.cancel_channel()).arg(other_queues);
         self.session
-            .send_to_replicas(&keys.stream, &eval, replicas)
+            .send_to_replicas(&keys.stream, &eval, Repeat::AfterFailover, replicas)
             .map_err(|error| Error::call(format!("{} batch {id}", change.name()), error))
     }
 

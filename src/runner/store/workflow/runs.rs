@@ -40,6 +40,8 @@ pub(crate) struct RunStore<'a> {
 impl RunStore<'_> {
     /// Updates a task's run record. Returns false, and stores nothing, if this delivery no longer holds the entry.
     pub(crate) fn save(&mut self, entry: &Entry, consumer: &str, update: RunUpdate) -> Result<bool, Error> {
+        // Progress is only shown, so it need not survive a failover.
+        let needs_replicas = matches!(update, RunUpdate::Checkpoint(_));
         // The script replaces this line of the record with `value`, or none for 0. `what` is only for the error message.
         let (line, what, value) = match update {
             RunUpdate::Start => (0, "start", String::new()),
@@ -53,7 +55,15 @@ impl RunStore<'_> {
         eval.arg(&keys.group).arg(&*entry.id).arg(consumer).arg(entry.deliveries);
         eval.arg(RecordName::Run(id).to_string()).arg(line).arg(value);
 
-        let reply = self.session.send(&keys.stream, &eval);
+        let reply = match needs_replicas {
+            true => self.session.send_to_replicas(
+                &keys.stream,
+                &eval,
+                self.session.connection.until_answered(),
+                0,
+            ),
+            false => self.session.send(&keys.stream, &eval),
+        };
         let reply = reply.map_err(|error| Error::call(format!("save the {what} of task {id}"), error))?;
         Ok(reply == Value::Int(1))
     }

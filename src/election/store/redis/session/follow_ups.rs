@@ -3,8 +3,8 @@
 use super::{RedisSession, Replies};
 use crate::election::model::LeaseOperation;
 use crate::election::store::evaluation::{Evaluation, ReplicaWait, after_follow_up};
-use crate::election::store::redis::codec::{Acknowledgements, command, replica_count, wait_command};
-use crate::redis::{CallRoute, Deadline, Outcome, Request};
+use crate::election::store::redis::codec::command;
+use crate::redis::{Acknowledgements, CallRoute, Deadline, Outcome, Request};
 
 impl RedisSession {
     /// Sends a `WAIT` for a batch that was executed, which must not be empty.
@@ -18,9 +18,7 @@ impl RedisSession {
         route: &mut CallRoute,
         deadline: &Deadline,
     ) -> Option<Acknowledgements> {
-        self.connection
-            .ask_again(route, batch[0].group.lease(), &wait_command(wait), deadline)
-            .map(replica_count)
+        self.connection.wait_again(route, batch[0].group.lease(), wait.into(), deadline)
     }
 
     /// Sends the follow-ups, which withdraw an unproven win, confirm a new data set, or stop counting

@@ -9,8 +9,7 @@ use crate::base::log::{self, WarnOnce};
 use crate::election::model::{Answer, Group, LeaseOperation, LeaseScript};
 use crate::election::store::evaluation::{Evaluation, ReplicaWait};
 use crate::election::store::primary::{evaluate_proof, needs_proof_since, oldest_proof};
-use crate::election::store::redis::codec::{Acknowledgements, replica_count, wait_command};
-use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome, Request, SentinelProof};
+use crate::redis::{Acknowledgements, CallError, CallRoute, Deadline, ErrorClass, Outcome, SentinelProof};
 
 impl RedisSession {
     /// Fails if a win could get no proof now. Such a win would keep the lease from instances that can lead, and
@@ -22,10 +21,9 @@ impl RedisSession {
         deadline: &Deadline,
     ) -> Result<(), CallError> {
         let Some(replicas) = self.connection.replicas_for_proof() else { return Ok(()) };
-        let request = Request::one(group.lease(), &wait_command(ReplicaWait::new(replicas, ttl)));
-        let reply = self.connection.call(&request, deadline).pop();
-        judge_replicas(group, replicas, reply.map(replica_count))
-            .map_err(|error| error.with_outcome(Outcome::NotSent))
+        let acknowledged =
+            self.connection.wait(group.lease(), ReplicaWait::new(replicas, ttl).into(), deadline);
+        judge_replicas(group, replicas, acknowledged).map_err(|error| error.with_outcome(Outcome::NotSent))
     }
 
     /// Asks the Sentinels before a renewal if their last answers are too old, so that both round trips overlap.

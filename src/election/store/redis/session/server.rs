@@ -10,8 +10,8 @@ use crate::election::store::evaluation::Evaluation;
 use crate::election::store::loss::{is_undated, reject_win};
 use crate::election::store::redis::eviction::warn_of_eviction;
 use crate::redis::{
-    CallError, CallRoute, ClaimedAges, Deadline, ErrorClass, Outcome, Reply, Response, ServerChange,
-    ServerQuestion,
+    Acknowledgements, CallError, CallRoute, ClaimedAges, Deadline, ErrorClass, Outcome, Response,
+    ServerChange, ServerQuestion,
 };
 
 /// A win, and what may follow it: a check of the shared record, and a proof.
@@ -78,7 +78,7 @@ impl RedisSession {
         first: FirstExchange<'_>,
         route: &mut CallRoute,
         deadline: &Deadline,
-    ) -> Option<Reply> {
+    ) -> Option<Acknowledgements> {
         let undated = batch.iter().zip(replies).filter(|(_, reply)| is_undated(reply));
         let (batch, undated): (Vec<_>, Vec<_>) =
             undated.map(|(operation, reply)| (operation.clone(), reply)).unzip();

@@ -10,9 +10,8 @@ use super::{RedisSession, Replies, is_win};
 use crate::base::{Instant, log};
 use crate::election::model::{Answer, DataSetId, FollowUpScript, LeaseOperation, LeaseScript, ScriptReply};
 use crate::election::store::evaluation::{Evaluation, ReplicaWait};
-use crate::election::store::redis::codec::{Acknowledgements, replica_count, wait_command};
 use crate::election::store::strict::evaluate;
-use crate::redis::{CallError, CallRoute, Deadline, ErrorClass, Outcome};
+use crate::redis::{Acknowledgements, CallError, CallRoute, Deadline, ErrorClass, Outcome};
 
 /// What a session remembers for strict mode between calls.
 #[derive(Debug, Default)]
@@ -31,9 +30,8 @@ impl RedisSession {
     ) -> (Vec<Result<Answer, CallError>>, CallRoute) {
         // The wait that the configured replicas require. `None` if no operation needs a replica, and no `WAIT` is sent.
         let configured = ReplicaWait::for_batch(batch);
-        let (replies, wait_reply, mut route) =
-            self.exchange(batch, configured.map(wait_command).as_ref(), deadline);
-        let mut acknowledged = wait_reply.map_or(Ok(0), replica_count);
+        let (replies, wait_reply, mut route) = self.exchange(batch, configured.map(Into::into), deadline);
+        let mut acknowledged = wait_reply.unwrap_or(Ok(0));
 
         let mut has_quorum = true;
         if let Some(configured) = configured {
