@@ -19,6 +19,7 @@ pub(crate) mod os;
 mod outage;
 mod panics;
 mod random;
+mod retry;
 mod setters;
 #[cfg(feature = "runner")]
 pub(crate) mod text;
@@ -48,6 +49,7 @@ pub(crate) use metrics::{Histogram, MetricsText, escaped};
 pub(crate) use outage::OutageGate;
 pub(crate) use panics::{caught, is_caught, locked, message_of};
 pub(crate) use random::random;
+pub(crate) use retry::{Failure, retry, retry_with_pauses};
 pub(crate) use setters::{SetterCalls, set_twice};
 pub(crate) use thread::{JoinableThread, named_thread};
 #[cfg(feature = "runner")]

@@ -26,6 +26,10 @@ impl Backoff {
         Self { shortest, longest, quick_for: Duration::ZERO, grows_for, paused: Duration::ZERO }
     }
 
+    pub(crate) const fn constant(pause: Duration) -> Self {
+        Self::doubling(pause, pause)
+    }
+
     /// Each pause is twice the one before, since it is the shortest plus all the earlier ones.
     pub(crate) const fn doubling(shortest: Duration, longest: Duration) -> Self {
         Self::growing(shortest, longest, longest.saturating_sub(shortest))

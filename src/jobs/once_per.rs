@@ -1,10 +1,10 @@
 //! Work that a group does once in each period, whichever of its instances asks first.
 
+use std::fmt;
 use std::time::{Duration, SystemTime};
-use std::{fmt, thread};
 
-use super::run_log::RunLog;
-use crate::base::{Instant, log};
+use super::run_log::{BACKOFF, RunLog};
+use crate::base::{Failure, Instant, log, retry, retry_with_pauses};
 use crate::election::{
     Elector, Error, IntoLeaseStore, Leadership, LockoutWatch, Operation, RenewErrorPolicy, WorkResult,
     instance_name, is_record_inaccessible,
@@ -15,7 +15,6 @@ use crate::redis::ErrorClass;
 use crate::redis::{CallError, ErrorCode};
 
 /// How long to wait before a call that has failed is tried again.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The longest time for which a question to the store is tried again.
 const RETRY_LIMIT: Duration = Duration::from_secs(60);
 
@@ -200,43 +199,38 @@ impl PeriodicRun {
         let (lease, token, run) =
             (self.log.group.lease(), leadership.token(), fields::PERIODIC_RUN.set(self.requested));
         let mut lockout = LockoutWatch::default();
-        loop {
-            match self.log.call(|it| it.write_as_holder(lease, token, &run, &fields::PERIODIC_RUN_BY.name)) {
+        let attempt = || {
+            let result =
+                self.log.call(|it| it.write_as_holder(lease, token, &run, &fields::PERIODIC_RUN_BY.name));
+            let error = match result {
                 Ok(true) => return Ok(()),
-                Ok(false) => return Err(Error::not_leading(token)),
-                Err(error) if error.class() == ErrorClass::Permanent => {
-                    return Err(self.log.write_error(error));
-                }
-                Err(error) => {
-                    let cause = is_record_inaccessible(&error).then_some(&error);
-                    // Before the next run is due, a handover would only get this one repeated.
-                    if Instant::now() >= self.next_due_at && lockout.should_make_way(leadership, cause) {
-                        return Err(self.log.write_error(error));
-                    }
-                    leadership.sleep(RETRY_PAUSE)?;
-                }
-            }
-        }
+                Ok(false) => return Err(Error::not_leading(token).into()),
+                Err(error) => error,
+            };
+            let cause = is_record_inaccessible(&error).then_some(&error);
+            // Before the next run is due, a handover would only get this one repeated.
+            let is_final = error.class() == ErrorClass::Permanent
+                || (Instant::now() >= self.next_due_at && lockout.should_make_way(leadership, cause));
+            let error = self.log.write_error(error);
+            Err(if is_final { Failure::Final(error) } else { Failure::Passing(error) })
+        };
+        retry_with_pauses(BACKOFF, attempt, |pause, _| leadership.sleep(pause))
     }
 
     /// A failover must not cost the run of a whole period, so this tries for a quarter of the period, and for a minute at most.
     fn read(&self) -> Result<RawRecord, Error> {
         let (group, until) = (&self.log.group, Instant::now() + RETRY_LIMIT.min(self.period / 4));
-        loop {
-            match self.log.call(|it| it.read_one(group.lease(), &fields::of_group(), true)) {
-                Err(error) if error.class() != ErrorClass::Permanent && Instant::now() < until => {
-                    thread::sleep(RETRY_PAUSE);
-                }
-                // The machines' own clocks may differ by more than half a period.
-                Ok(record) if record.time.is_none() => {
-                    let message = format!(
-                        "could not read the last run of group {:?}: the Redis user needs +time",
-                        group.name()
-                    );
-                    return Err(Error::misconfigured(Operation::Look, message));
-                }
-                read => return read.map_err(|it| Error::reading("read the last run of", group.name(), it)),
-            }
+        let failed = |error| Error::reading("read the last run of", group.name(), error);
+        let read = || self.log.call(|it| it.read_one(group.lease(), &fields::of_group(), true));
+        let record = retry(BACKOFF, until, || read().map_err(|error| error.into_failure(failed)))?;
+        // The machines' own clocks may differ by more than half a period.
+        if record.time.is_none() {
+            let message = format!(
+                "could not read the last run of group {:?}: the Redis user needs +time",
+                group.name()
+            );
+            return Err(Error::misconfigured(Operation::Look, message));
         }
+        Ok(record)
     }
 }

@@ -5,25 +5,25 @@ mod change;
 #[cfg(feature = "cli")]
 mod crontab;
 
+use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
-use std::{fmt, thread};
 
-use crate::base::{Backoff, Instant, OutageGate, locked};
+use crate::base::{Backoff, Instant, OutageGate, locked, retry};
 use crate::election::store::group_in;
 use crate::election::{Error, Group, IntoLeaseStore, Leadership, Operation};
 use crate::lua::constants::RING_SIZE;
 use crate::records::store::{RawRecord, RecordSession, open_records};
 use crate::records::value::{Encode, Parse, Update};
 use crate::records::{GroupStatus, RunOutcome, RunRecord, fields};
-use crate::redis::{CallError, ErrorClass, Outcome};
+use crate::redis::{CallError, Outcome};
 
 #[cfg(feature = "cli")]
 pub(crate) use self::change::JobChange;
 
 /// No retry of a write begins later than this after the first attempt.
 const RETRY_LIMIT: Duration = Duration::from_secs(1);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+pub(super) const BACKOFF: Backoff = Backoff::constant(Duration::from_millis(100));
 /// In characters.
 const LONGEST_DETAIL: usize = 200;
 /// After this many calls in a row without an answer, the jobs of a crontab share their attempts.
@@ -258,28 +258,19 @@ impl RunLog {
         change: impl Fn(&RawRecord, &mut Vec<Update>) -> Result<T, Error>,
     ) -> Result<T, Error> {
         let lease = self.group.lease();
-        loop {
-            let record = self.call(|it| it.read_one(lease, &fields::of_group(), true));
-            let error = match record {
-                Ok(record) if record.latest_token() != Some(token) => return Err(Error::not_leading(token)),
-                Ok(record) => {
-                    let mut updates = Vec::new();
-                    let result = change(&record, &mut updates)?;
-                    if updates.is_empty() {
-                        return Ok(result);
-                    }
-                    match self.write(lease, token, record.text(fields::REVISION), updates) {
-                        Ok(()) => return Ok(result),
-                        Err(error) => error,
-                    }
-                }
-                Err(error) => error,
-            };
-            if error.class() == ErrorClass::Permanent || Instant::now() + RETRY_PAUSE >= until {
-                return Err(self.write_error(error));
+        let failed = |error: CallError| error.into_failure(|error| self.write_error(error));
+        retry(BACKOFF, until, || {
+            let record = self.call(|it| it.read_one(lease, &fields::of_group(), true)).map_err(failed)?;
+            if record.latest_token() != Some(token) {
+                return Err(Error::not_leading(token).into());
             }
-            thread::sleep(RETRY_PAUSE);
-        }
+            let mut updates = Vec::new();
+            let result = change(&record, &mut updates)?;
+            if !updates.is_empty() {
+                self.write(lease, token, record.text(fields::REVISION), updates).map_err(failed)?;
+            }
+            Ok(result)
+        })
     }
 
     /// The revision keeps a request that timed out and arrives late from overwriting a newer one.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::deadline::Deadline;
 use super::endpoint::server::Address;
 use super::error_code::ErrorCode;
+use crate::base::Failure;
 use crate::base::with_causes;
 
 /// The end of every error about a command that is refused for its size.
@@ -140,6 +141,14 @@ impl CallError {
     /// A key on the cluster node that this call has not reached.
     pub(crate) fn unreachable_key(&self) -> Option<&str> {
         self.unreachable_key.as_deref()
+    }
+
+    /// For a [retry](crate::base::retry), with the error that `explain` makes of this one.
+    pub(crate) fn into_failure<E>(self, explain: impl FnOnce(Self) -> E) -> Failure<E> {
+        match self.class() {
+            ErrorClass::Permanent => Failure::Final(explain(self)),
+            _ => Failure::Passing(explain(self)),
+        }
     }
 
     /// Whether the server has refused the command, and will until somebody changes a setting.

@@ -9,19 +9,18 @@ use std::time::Duration;
 
 use super::heartbeat::{Heartbeat, LONGEST_CALL};
 use super::{DriverLink, Leadership, SharedState};
-use crate::base::{Instant, log, process_id};
+use crate::base::{Backoff, Instant, log, process_id, retry_with_pauses};
 use crate::election::model::{
     Answer, Checkpoint, CheckpointValue, CheckpointVersion, Error, JobAnswer, JobScript, LeaseOperation,
     LeaseScript, MAX_CHECKPOINT_BYTES, Progress,
 };
-use crate::redis::{CallError, ErrorClass};
+use crate::redis::CallError;
 
 const CALL_LIMIT: Duration = Duration::from_secs(2);
 /// For how long a call is repeated while the lease is held. That outlasts a restart or a planned failover.
 const RETRY_LIMIT: Duration = LONGEST_CALL.saturating_sub(CALL_LIMIT);
-/// The pause before a repeat doubles, from the first of these to the second.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
-const LONGEST_PAUSE: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::doubling(SHORTEST_PAUSE, Duration::from_millis(250));
 
 /// # The checkpoint
 impl Leadership {
@@ -182,8 +181,7 @@ impl Leadership {
             ..LeaseOperation::new(&link.group, LeaseScript::Job(script))
         };
         let give_up_at = Instant::now() + RETRY_LIMIT;
-        let mut pause = SHORTEST_PAUSE;
-        loop {
+        let attempt = || {
             self.wait_for_lease(give_up_at)?;
             let result =
                 link.common.checkpoint_sessions.execute(&operation, CALL_LIMIT.min(self.lease_remaining()));
@@ -199,12 +197,15 @@ impl Leadership {
                 }
                 Err(error) => error,
             };
-            if error.class() == ErrorClass::Permanent || Instant::now() + pause >= give_up_at {
-                return Err(failed(error));
+            Err(error.into_failure(&failed))
+        };
+        retry_with_pauses(BACKOFF, attempt, |pause, error| {
+            if Instant::now() + pause >= give_up_at {
+                return Err(error);
             }
             thread::sleep(pause.min(self.lease_remaining()));
-            pause = LONGEST_PAUSE.min(2 * pause);
-        }
+            Ok(())
+        })
     }
 
     /// Like [`check_lease`](Self::check_lease), but waits while the driver is restoring the lease for a clean-up.

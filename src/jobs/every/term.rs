@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::job::EveryJob;
 use super::ledger::{DueCheck, Ledger, UpcomingRun};
 use crate::base::{
-    Backoff, Instant, UNFINISHED, between, defer_on_this_thread, locked, log, message_of, since_epoch,
-    unix_us, with_causes,
+    Backoff, Failure, Instant, UNFINISHED, between, defer_on_this_thread, locked, log, message_of,
+    retry_with_pauses, since_epoch, unix_us, with_causes,
 };
 use crate::election::{
     Error, ErrorKind, GroupAddress, Leadership, LockoutWatch, RunScope, Setback, WorkResult,
@@ -172,24 +172,27 @@ impl<'a> EveryTerm<'a> {
             recorded_or_locked_out => return recorded_or_locked_out,
         };
 
-        while let Err(error) = self.ledger.end_with_success(run) {
-            if !self.leadership.is_protected() || self.leadership.lease_remaining() < 2 * FIRST_PAUSE {
-                self.job
-                    .warnings
-                    .may_be_repeated(run, "its run has succeeded here, but that could not be recorded");
-                self.leadership.report(Error::success_unrecorded(error));
-                break;
+        let attempt = || self.ledger.end_with_success(run).map_err(Failure::Passing);
+        let result = retry_with_pauses(Backoff::constant(FIRST_PAUSE), attempt, |pause, error| {
+            if !self.leadership.is_protected() || self.leadership.lease_remaining() < 2 * pause {
+                return Err(error);
             }
-            thread::sleep(FIRST_PAUSE);
+            thread::sleep(pause);
+            Ok(())
+        });
+        if let Err(error) = result {
+            self.job
+                .warnings
+                .may_be_repeated(run, "its run has succeeded here, but that could not be recorded");
+            self.leadership.report(Error::success_unrecorded(error));
         }
         Err(end_of_term)
     }
 
     /// Reports each failure of the call. Fails when the term has ended, or to make way for a standby after `due_at`.
     fn retry_during_term<T>(&self, due_at: Instant, call: impl Fn() -> Result<T, Error>) -> Result<T, Error> {
-        let mut backoff = Backoff::doubling(FIRST_PAUSE, LONGEST_PAUSE);
         let mut lockout = LockoutWatch::default();
-        loop {
+        let attempt = || {
             self.leadership.check()?;
             let error = match call() {
                 Ok(result) => return Ok(result),
@@ -201,10 +204,13 @@ impl<'a> EveryTerm<'a> {
             let cause = (is_misrouted || is_record_inaccessible(&error)).then_some(&error);
             if Instant::now() >= due_at && lockout.should_make_way(self.leadership, cause) {
                 let message = if is_misrouted { MISROUTED } else { LockoutWatch::MESSAGE };
-                return Err(Error::locked_out(message, error));
+                return Err(Error::locked_out(message, error).into());
             }
+            Err(Failure::Passing(error))
+        };
+        retry_with_pauses(Backoff::doubling(FIRST_PAUSE, LONGEST_PAUSE), attempt, |pause, error| {
             self.leadership.report(error);
-            self.leadership.sleep(backoff.next())?;
-        }
+            self.leadership.sleep(pause)
+        })
     }
 }
