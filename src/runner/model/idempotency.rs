@@ -27,7 +27,7 @@ pub(crate) struct IdempotencyKey {
 }
 
 /// What identifies one task and its repeats within a queue.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Fingerprint {
     pub(crate) digest: [u8; 16],
     /// The same without sorting the payload's objects, as formats 4 and 5 stored it. It is only looked up.

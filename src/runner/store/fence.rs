@@ -110,6 +110,20 @@ impl<'a> ChoreFence<'a> {
         if !self.leadership.is_valid() {
             return Err(ChoreError::NotLeader);
         }
+        self.send_while_protected(session, key, eval, action)
+    }
+
+    /// Like [`send`](Self::send), for the last step of a move. It is also sent after the term, while a stop keeps the lease.
+    pub(super) fn send_while_protected(
+        &self,
+        session: &mut Session<'_>,
+        key: &str,
+        eval: &Cmd,
+        action: impl FnOnce() -> String,
+    ) -> Result<Value, ChoreError> {
+        if !self.leadership.is_valid() && !self.leadership.is_protected() {
+            return Err(ChoreError::NotLeader);
+        }
         match session.send(key, eval) {
             Ok(Value::SimpleString(text)) if text == "NOTLEADER" => match self.is_refused_wrongly() {
                 true => Err(self.step_down_or_report(session, key, &action())),

@@ -52,7 +52,8 @@ impl RegistryStore<'_> {
 
     pub(crate) fn read_as_producer(&mut self, limit: Duration) -> Result<Registry, Error> {
         // A registration without queues only reads, and respects a producer's ACL.
-        let reply = self.send_registration(limit, &client_registration(&[]));
+        let read = client_registration(&[]);
+        let reply = self.session.unconfirmed(|session| session.registry().send_registration(limit, &read));
         self.parse(reply, "read")
     }
 

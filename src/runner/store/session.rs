@@ -36,6 +36,14 @@ impl Session<'_> {
         result
     }
 
+    /// Runs `body`, whose calls only read, or write what a failover may lose. They wait for no replica, even within an order.
+    pub(super) fn unconfirmed<T>(&mut self, body: impl FnOnce(&mut Self) -> T) -> T {
+        let before = self.connection.set_confirming(false);
+        let result = body(self);
+        self.connection.set_confirming(before);
+        result
+    }
+
     /// Runs `body`, which adds a copy of something that is deleted next. On a cluster, the two can be on nodes that fail over
     /// separately, so the copy has to reach its replicas first.
     pub(super) fn moving<T>(&mut self, body: impl FnOnce(&mut Self) -> T) -> T {

@@ -70,8 +70,13 @@ impl EndingStore<'_> {
 
     /// Releases the locks and forwards the messages that a client's call has left, since the queue may have no instance.
     pub(crate) fn clean_up_for_client(&mut self) -> Result<(), Error> {
-        let released = self.release_all_ended_locks();
-        self.forward_outbox();
+        // An instance repeats whatever a failover loses of this.
+        let released = self.session.unconfirmed(|session| {
+            let mut endings = session.endings();
+            let released = endings.release_all_ended_locks();
+            endings.forward_outbox();
+            released
+        });
         released.map_err(|error| error.and("; an instance that serves the queue will try again"))
     }
 

@@ -1,5 +1,6 @@
 //! With default options, `Ok` means that the replicas have it.
 
+mod bulk;
 mod counting;
 mod interruptions;
 mod sharing;
@@ -217,5 +218,28 @@ fn on_a_cluster_the_source_of_a_move_stays_until_the_replicas_have_the_copy() ->
     server.command(&["ZADD", "taskrunner:g:delayed_tasks", "1", delayed]);
     stays_until_healed(&["ZCARD", "taskrunner:g:delayed_tasks"]);
     go.send(())?;
+    Ok(())
+}
+
+#[test]
+#[ignore = "slow"]
+fn on_a_cluster_a_stop_finishes_the_move_that_waits_for_the_replicas() -> TaskResult {
+    let servers = Replicas::start(1);
+    let (server, (note, ran)) = (&servers.master, noting::<u32>());
+    let runner =
+        TaskRunner::builder(server.cluster_url(), "g").call_limit(CAP).task(plain(), note).start()?;
+    wait_until(|| runner.is_leader() && acknowledge(server, 1));
+
+    servers.cut(0);
+    let delayed = r#"{"id":"a","task":"plain","time":1,"payload":2}"#;
+    server.command(&["ZADD", "taskrunner:g:delayed_tasks", "1", delayed]);
+    ran.recv_timeout(CAP)?;
+    thread::scope(|scope| {
+        let stop = scope.spawn(|| runner.stop(CAP));
+        wait_until(|| !runner.is_leader());
+        servers.heal(0);
+        stop.join().expect("no panic")
+    })?;
+    assert_eq!(server.command(&["ZCARD", "taskrunner:g:delayed_tasks"]).int(), 0, "it would run again");
     Ok(())
 }

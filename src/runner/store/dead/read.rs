@@ -65,7 +65,7 @@ impl LetterRead<'_> {
         eval.arg(if self.lists_omitted_errors { &*session.keys.group } else { "" }).arg(self.known_names);
 
         let (stream_length, has_more, letters, omitted): (_, _, Vec<Value>, Vec<(String, Vec<u8>)>) =
-            session.query(key, &eval).map_err(|error| not_read(key, error))?;
+            session.unconfirmed(|session| session.query(key, &eval)).map_err(|error| not_read(key, error))?;
         let letters = Option::from_iter(letters.into_iter().map(Entry::from_value));
         let omitted =
             omitted.into_iter().map(|(task, error)| (task, String::from_utf8_lossy(&error).into_owned()));
@@ -76,6 +76,11 @@ impl LetterRead<'_> {
             omitted_errors: omitted.collect(),
         })
     }
+}
+
+/// Whether a read may have cut one of this letter's values.
+pub(super) fn is_large(letter: &Entry) -> bool {
+    letter.fields.iter().any(|(_, value)| value.len() >= MAX_BYTES)
 }
 
 /// The dead letters that a filter selects, and how far they have been read.

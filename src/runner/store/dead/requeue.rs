@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use redis::{Cmd, Value};
 
 use super::letter::{NeededLock, delayed, delayed_set, needed_lock, own_fields, retry_field, task_id};
-use super::read::{Selection, SortOrder};
+use super::read::{Selection, SortOrder, is_large};
 use super::{DeadLetterStore, after};
 use crate::base::millis;
 use crate::redis::CallError;
@@ -62,7 +62,7 @@ impl DeadLetterStore<'_> {
         Ok((counts, superseded))
     }
 
-    /// Requeues with one script the letters that a script can move, and the others one by one.
+    /// Requeues with one script the letters that a script can move, and copies the others.
     fn move_back(
         &mut self,
         filter: &DeadLetterFilter,
@@ -76,8 +76,9 @@ impl DeadLetterStore<'_> {
         if !moved.is_empty() {
             self.requeue_by_script(filter, &moved, done)?;
         }
-        for letter in &copied {
-            self.requeue_by_copy(filter, letter, done)?;
+        // A letter that the first read has cut may have any size, so it goes alone.
+        for letters in copied.chunk_by(|one, other| !is_large(one) && !is_large(other)) {
+            self.requeue_by_copy(filter, letters, done)?;
         }
         Ok(())
     }

@@ -235,7 +235,9 @@ impl DelayedStore<'_> {
                 remove.arg(&planned.entry);
             }
         }
-        let Err(error) = fence.send(&mut self.session, &source, &remove, || moving(keys, moves)) else {
+        let Err(error) =
+            fence.send_while_protected(&mut self.session, &source, &remove, || moving(keys, moves))
+        else {
             return Ok(report);
         };
 

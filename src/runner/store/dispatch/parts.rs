@@ -21,23 +21,39 @@ pub(crate) struct PartSplitter<T, I: Iterator> {
     tasks: Peekable<Fuse<I>>,
     max_tasks: usize,
     size_of: fn(&T) -> usize,
+    /// Whether two tasks must not be in one part.
+    conflicts: Option<fn(&T, &T) -> bool>,
 }
 
 impl<T, I: Iterator<Item = Result<T, Error>>> PartSplitter<T, I> {
     /// An error in `tasks` stands for a task that could not be prepared. `size_of` returns a task's bytes.
     pub(crate) fn new(tasks: I, max_tasks: usize, size_of: fn(&T) -> usize) -> Self {
-        Self { tasks: tasks.fuse().peekable(), max_tasks, size_of }
+        Self { tasks: tasks.fuse().peekable(), max_tasks, size_of, conflicts: None }
+    }
+
+    /// Ends a part before a task that conflicts with one in it.
+    pub(super) fn separating(self, conflicts: fn(&T, &T) -> bool) -> Self {
+        Self { conflicts: Some(conflicts), ..self }
+    }
+
+    /// How many tasks are in no part yet.
+    pub(super) fn count_remaining(self) -> usize {
+        self.tasks.count()
     }
 
     /// The next part, which is empty at the end.
-    fn next_part(&mut self) -> Vec<Result<T, Error>> {
+    pub(super) fn next_part(&mut self) -> Vec<Result<T, Error>> {
         let size_of = |task: &Result<T, Error>| task.as_ref().map_or(0, self.size_of);
         let mut part = Vec::new();
         let mut bytes = 0;
         while part.len() < self.max_tasks && bytes < MAX_BYTES_IN_PART {
             // The server may refuse a large task, which must not fail those before it.
             let fits = |task: &Result<T, Error>| part.is_empty() || size_of(task) <= MAX_BYTES_IN_PART;
-            let Some(task) = self.tasks.next_if(fits) else { break };
+            let has_conflict = |task: &Result<T, Error>| match (self.conflicts, task) {
+                (Some(conflicts), Ok(task)) => part.iter().flatten().any(|other| conflicts(task, other)),
+                _ => false,
+            };
+            let Some(task) = self.tasks.next_if(|task| fits(task) && !has_conflict(task)) else { break };
             bytes += size_of(&task);
             part.push(task);
         }
@@ -101,7 +117,7 @@ impl<'a> PartSender<'a> {
             // After a failure that is not just one task's, fail the tasks of the next part and all that are not yet read.
             let mut errors = results[first_of_part..].iter().filter_map(|result| result.as_ref().err());
             if let Some(error) = errors.find_map(|error| error_for_remaining(task, error)) {
-                let remaining = next.len() + parts.tasks.count();
+                let remaining = next.len() + parts.count_remaining();
                 results.extend(iter::repeat_n(error, remaining).map(Err));
                 break;
             }
