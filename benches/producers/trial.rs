@@ -1,0 +1,40 @@
+//! Threads that share one client and dispatch one task at a time, in a process of its own: `trial URL THREADS`. It prints
+//! their rate.
+//!
+//! It is also built against an earlier commit, so it may use only what the last release offers.
+
+use std::time::{Duration, Instant};
+use std::{env, thread};
+
+use taskrunner::runner::{Client, Task};
+
+const WARM_UP: Duration = Duration::from_millis(200);
+const WINDOW: Duration = Duration::from_secs(1);
+
+pub(crate) fn run() {
+    let args = Vec::from_iter(env::args().skip(2));
+    let [url, threads] = &args[..] else { panic!("expected a URL and a number of threads") };
+    let client = Client::builder(url, "bench").connect().expect("valid options");
+    let threads: usize = threads.parse().expect("a number");
+
+    let warm_up = dispatch_for(WARM_UP, &client, threads);
+    let from = Instant::now();
+    let dispatched = dispatch_for(WINDOW, &client, threads);
+    let rate = dispatched as f64 / from.elapsed().as_secs_f64();
+
+    assert_eq!(client.stats().expect("the server answers").length, warm_up + dispatched);
+    println!("{rate}");
+}
+
+/// Returns how many tasks all threads have dispatched.
+fn dispatch_for(time: Duration, client: &Client, threads: usize) -> u64 {
+    let (task, end) = (Task::<u64>::new("task"), Instant::now() + time);
+    let produce = || {
+        let numbers = (0..).take_while(|_| Instant::now() < end);
+        numbers.map(|number| task.dispatch(client, &number).expect("it succeeds")).count() as u64
+    };
+    thread::scope(|scope| {
+        let producers = Vec::from_iter((0..threads).map(|_| scope.spawn(produce)));
+        producers.into_iter().map(|producer| producer.join().expect("no panic")).sum()
+    })
+}
