@@ -65,7 +65,7 @@ const MAX_REMEMBERED: usize = 1000;
 ///
 /// # Connections and timeouts
 ///
-/// Clones share their connections: one for each call in progress, up to [a limit](ClientBuilder::max_connections).
+/// Clones share their connections: up to [a limit](ClientBuilder::max_connections). Dispatches that find them busy go together.
 ///
 /// Each Redis call ends within the [call limit](ClientBuilder::call_limit), by default 2 s. A method can make several calls, and so
 /// take longer, as when it dispatches in bulk, searches for a task or reads a long list.

@@ -37,6 +37,8 @@ impl Context {
     /// Saves a cursor, which the task's next run gets from [`checkpoint`](Self::checkpoint) after a deploy, a crash or
     /// a retry. It is deleted when the task ends, or 30 days after the last write.
     ///
+    /// It waits for the replicas, and is repeated for up to two call limits if a failover or a lost connection interrupts it.
+    ///
     /// # Errors
     ///
     /// Those of [`report_progress`](Self::report_progress), and [`Payload`](ErrorKind::Payload) if the cursor
