@@ -14,7 +14,6 @@ use crate::records::{RunOutcome, fields};
 use crate::redis::ErrorClass;
 use crate::redis::{CallError, ErrorCode};
 
-/// How long to wait before a call that has failed is tried again.
 /// The longest time for which a question to the store is tried again.
 const RETRY_LIMIT: Duration = Duration::from_secs(60);
 

@@ -63,7 +63,7 @@ pub(crate) struct Response {
 pub(crate) struct CallRoute {
     /// `None` if that connection is not kept.
     kept: Option<Route>,
-    /// On a cluster, the node of the last attempt.
+    /// The server of the last attempt, if one was reached.
     last_node: Option<Address>,
     /// Whether a cluster redirected only a part of the call.
     is_split: bool,

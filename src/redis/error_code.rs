@@ -43,6 +43,8 @@ pub(crate) enum ErrorCode {
     /// A script needs the ages that its [claim](super::ServerClaim) lacks.
     Undated,
     UnknownCommand,
+    /// A proxy such as Envoy does not pass this command on. A script may still be able to call it.
+    Unsupported,
     /// A proxy such as Envoy cannot reach its server at the moment.
     Upstream,
     /// Any other `ERR`.
@@ -58,6 +60,7 @@ const PHRASES: &[(&str, ErrorCode)] = &[
     ("equal or smaller", ErrorCode::IdTooSmall),
     ("no such key", ErrorCode::NoSuchKey),
     ("unknown command", ErrorCode::UnknownCommand),
+    ("unsupported command", ErrorCode::Unsupported),
     // "upstream failure" and "no upstream host".
     ("upstream", ErrorCode::Upstream),
 ];

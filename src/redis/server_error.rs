@@ -117,7 +117,7 @@ fn class_of(code: ErrorCode) -> Option<ErrorClass> {
         NoGroup | BusyGroup | Unblocked | IdTooSmall | Undated => Some(ErrorClass::Transient),
         NoAuth | WrongPass | NoPermission | NoKeyPermission | WrongType | CrossSlot | NoProto | Invalid
         | TooLarge => Some(ErrorClass::Permanent),
-        DeniedInScript | NoSuchKey | UnknownCommand | Upstream | Generic | Other => None,
+        DeniedInScript | NoSuchKey | UnknownCommand | Unsupported | Upstream | Generic | Other => None,
     }
 }
 

@@ -386,7 +386,12 @@ impl RedisRecords {
         let mut ask = |key: &str| self.call::<Vec<Vec<Value>>>(key, cmd("CLUSTER").arg("SLOTS"));
         let mut ranges = match ask(&route("")) {
             // A sharded proxy has no such command, and scans all its shards itself.
-            Err(error) if matches!(error.code(), Some(ErrorCode::UnknownCommand | ErrorCode::Generic)) => {
+            Err(error)
+                if matches!(
+                    error.code(),
+                    Some(ErrorCode::UnknownCommand | ErrorCode::Unsupported | ErrorCode::Generic)
+                ) =>
+            {
                 return Ok(single);
             }
             // That node may be down. The node of an unused slot is unknown, so this goes to any that answers.

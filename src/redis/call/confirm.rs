@@ -24,6 +24,8 @@ use crate::redis::info::Info;
 const BRIEF_WAIT: Duration = Duration::from_millis(100);
 /// How late the reply to `WAIT` may always be. An idle server notices a time limit only every 100 ms.
 const LATE_WAIT: Duration = Duration::from_millis(500);
+/// How much later than one replica another one may answer a probe.
+const CLOSE_BEHIND: Duration = Duration::from_millis(10);
 /// The longest time from a write's reply to its confirmation.
 pub(crate) const CONFIRMATION_LIMIT: Duration = REPLICA_WAIT.saturating_add(LATE_WAIT);
 
@@ -297,9 +299,11 @@ impl<'a> Write<'a> {
     fn count(&mut self, listing: Option<Reply>) -> Result<Plan, String> {
         let mut plan = self.connection.plan(self.server);
         if let Some(listing) = listing.or_else(|| plan.needs_listing.then(|| self.list())) {
+            let is_first = self.with_count(|count| count.is_new());
             self.note(listing)?;
             plan = self.connection.plan(self.server);
-            if self.connection.connector.await_all_sentinels(plan.followers, self.limits.deadline) {
+            let since = is_first.then(Instant::now);
+            if self.connection.connector.await_all_sentinels(plan.followers, since, self.limits.deadline) {
                 // This fails if one of them has named another primary.
                 let listing = self.list();
                 self.note(listing)?;
@@ -329,6 +333,11 @@ impl<'a> Write<'a> {
                     self.note(listing)?;
                 }
                 Step::Wait { replicas, time } => match self.wait(replicas, time, plan) {
+                    // Dragonfly answers at once while it has no replica.
+                    Ok(()) if self.progress.acknowledged < replicas => {
+                        let left = (self.progress.waited + time).saturating_sub(began.elapsed());
+                        self.limits.deadline.pause(left.min(BRIEF_WAIT)).ok();
+                    }
                     Ok(()) => {}
                     Err(error) if self.may_go_without(&error) => break self.give_up(&error),
                     Err(error) => return Err(error.to_string()),
@@ -339,17 +348,23 @@ impl<'a> Write<'a> {
         Ok(())
     }
 
-    /// Looks for a replica that does not count yet, if that is due.
+    /// Looks for replicas that do not count yet, if that is due.
     fn probe(&mut self, plan: Plan) -> Result<(), String> {
-        if !self.progress.is_inherited
-            && let Some(limit) = self.with_count(|count| count.due_probe(Instant::now()))
-        {
-            match self.wait(self.progress.acknowledged + 1, limit, plan) {
-                Ok(()) => self.with_count(|count| count.note_probe(Instant::now())),
-                Err(error) if error.is_refused_for_good() => self.give_up(&error),
-                // The next write probes again. A proxy that never passes WAIT on may say so in any words.
-                Err(error) if self.progress.counted > 0 || is_unfamiliar(&error) => {}
-                Err(error) => return Err(error.to_string()),
+        let began = Instant::now();
+        let mut due = self.with_count(|count| count.due_probe(began)).filter(|_| !self.progress.is_inherited);
+        while let Some(limit) = due.take() {
+            let replicas = self.progress.acknowledged + 1;
+            match self.wait(replicas, limit, plan) {
+                // A further one would have answered at about the same time.
+                Ok(()) if self.progress.acknowledged >= replicas => {
+                    due = Some(limit.min(2 * began.elapsed() + CLOSE_BEHIND))
+                }
+                Err(error) if is_refused_as_such(&error) => self.give_up(&error),
+                Err(error) if self.progress.proven() == 0 && !is_unfamiliar(&error) => {
+                    return Err(error.to_string());
+                }
+                // A proxy that never passes WAIT on may say so in any words.
+                Ok(()) | Err(_) => self.with_count(|count| count.note_probe(Instant::now())),
             }
         }
         let proven = self.progress.proven();
@@ -368,7 +383,7 @@ impl<'a> Write<'a> {
     fn note(&mut self, listing: Reply) -> Result<(), String> {
         let text = match listing {
             Ok(listing) => text_of(&listing),
-            Err(error) if error.is_refused_for_good() || is_unfamiliar(&error) => {
+            Err(error) if is_refused_as_such(&error) || is_unfamiliar(&error) => {
                 self.with_count(|count| count.note_no_listing(Instant::now()));
                 return Ok(());
             }
@@ -413,9 +428,8 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// Whether the ACL forbids `WAIT` or the server lacks it, and the user has not demanded replicas.
     fn may_go_without(&self, refusal: &CallError) -> bool {
-        self.progress.demanded == 0 && refusal.is_refused_for_good()
+        self.progress.demanded == 0 && is_refused_as_such(refusal)
     }
 
     fn give_up(&self, refusal: &CallError) {
@@ -435,6 +449,11 @@ fn may_have_written(response: &Response) -> bool {
         .replies
         .iter()
         .any(|reply| reply.as_ref().err().is_none_or(|it| it.outcome() == Outcome::Unknown))
+}
+
+/// Whether the ACL forbids the command, or the server lacks it.
+fn is_refused_as_such(error: &CallError) -> bool {
+    error.is_refused_for_good() || error.code() == Some(ErrorCode::Unsupported)
 }
 
 fn is_unfamiliar(error: &CallError) -> bool {

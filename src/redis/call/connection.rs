@@ -357,7 +357,13 @@ impl Connection {
         let Connected { stream, address, was_denied, .. } = connected;
         let deadline = wait.own_deadline.unwrap_or(deadline);
         let read = |what: &str, received: io::Result<Value>| {
-            self.reply(what, Some(address), received.map_err(|error| no_reply(error, address, deadline)))
+            let result = received.map_err(|error| no_reply(error, address, deadline));
+            if is_logged_out(&result) {
+                // That is no refusal of this command, and the socket is of no more use.
+                let message = format!("{address} has ended the login before {what}");
+                return Err(CallError::new(Outcome::Unknown, ErrorClass::Transient, message));
+            }
+            self.reply(what, Some(address), result)
         };
 
         let listing = wait.lists_replicas.then(|| read("INFO", stream.receive(deadline)));

@@ -161,7 +161,7 @@ impl<'a> Call<'a> {
 
         let is_split = self.pending.len() < self.request.len();
         self.response.is_outdated = attempt.is_outdated;
-        let last_node = self.map.as_ref().and_then(|_| attempt.address.clone());
+        let last_node = attempt.address.clone();
         self.response.route = CallRoute { kept: attempt.kept.take(), last_node, is_split };
         if self.request.question != ServerQuestion::Nothing {
             self.response.server = connection.facts(&self.response.route).cloned();

@@ -1,4 +1,4 @@
-//! What follows a request to learn which replicas have it. No other code builds `WAIT` or reads its reply.
+//! What follows a request to learn which replicas have it. Apart from `check`, no other code builds `WAIT`.
 
 use std::io;
 use std::time::Duration;

@@ -120,15 +120,20 @@ impl Connector {
     }
 
     /// Only the Sentinel that runs a failover tells of it, and a new process may not have heard that one. So if the primary
-    /// lacks a replica, this waits briefly for them all. Returns whether it has waited.
-    pub(in crate::redis) fn await_all_sentinels(&self, followers: Followers, deadline: &Deadline) -> bool {
+    /// lacks a replica, this waits briefly until each has been polled, with `since` after that time. Returns whether it has waited.
+    pub(in crate::redis) fn await_all_sentinels(
+        &self,
+        followers: Followers,
+        since: Option<Instant>,
+        deadline: &Deadline,
+    ) -> bool {
         const LIMIT: Duration = Duration::from_millis(250);
         const PAUSE: Duration = Duration::from_millis(1);
 
         let (Topology::Sentinel(sentinels), Some(pollers)) = (&self.endpoint.topology, &self.pollers) else {
             return false;
         };
-        let is_in_doubt = || sentinels.may_hide_failover(followers.replicas + followers.tools);
+        let is_in_doubt = || sentinels.may_hide_failover(followers.replicas + followers.tools, since);
         if followers.is_hidden || !is_in_doubt() {
             return false;
         }

@@ -13,7 +13,7 @@ use std::sync::Mutex;
 use std::time::Duration;
 
 use super::server::Address;
-use crate::base::{Instant, PerProcess, locked, log};
+use crate::base::{Backoff, Instant, PerProcess, locked, log};
 use crate::redis::info::{Follower, Info};
 
 /// How long a write waits for a replica that counts. Sentinels announce a promotion in less than half of that.
@@ -27,6 +27,8 @@ const REFUSAL_LASTS: Duration = Duration::from_secs(60);
 const REFUSALS_BEFORE_WARNING: u32 = 10;
 /// For how long a replica that no longer counts is expected back.
 const MISSED_FOR: Duration = Duration::from_mins(10);
+/// The pauses between the probes for hidden replicas.
+const PROBE_BACKOFF: Backoff = Backoff::doubling(Duration::from_secs(1), Duration::from_mins(5));
 /// How many servers are remembered.
 const MAX_SERVERS: usize = 1000;
 
@@ -50,6 +52,8 @@ pub(in crate::redis) struct ReplicaCount {
     /// How many counted before some were dropped, and until when those are expected back.
     missed: Option<(u32, Instant)>,
     probed_at: Option<Instant>,
+    /// How many probes have ended without a further replica.
+    probes: u32,
     /// Until when `WAIT` counts as refused.
     refused_until: Option<Instant>,
     refusals: u32,
@@ -208,6 +212,11 @@ impl ReplicaCount {
         Plan { counted, followers, needs_listing, refuses_wait: false }
     }
 
+    /// Whether the server has never been asked for a listing.
+    pub(in crate::redis) fn is_new(&self) -> bool {
+        self.listed_until.is_none()
+    }
+
     pub(in crate::redis) fn note(&mut self, listing: &Info<'_>, now: Instant) {
         let history = listing.text("master_replid");
         if self.history.as_deref() != history {
@@ -233,19 +242,18 @@ impl ReplicaCount {
         self.listed_until = Some(now + REFUSAL_LASTS);
     }
 
-    /// Counts the replicas that have just acknowledged a write. There may be more, so the next write probes.
+    /// Counts the replicas that have just acknowledged a write.
     pub(in crate::redis) fn raise(&mut self, proven: u32) {
-        if proven > self.counted {
-            self.counted = proven;
-            self.probed_at = None;
-        }
+        self.counted = self.counted.max(proven);
     }
 
     /// The time limit of a probe, if one is due.
     pub(in crate::redis) fn due_probe(&self, now: Instant) -> Option<Duration> {
         let ms = Duration::from_millis;
         let (limit, pause) = if self.followers.is_hidden {
-            (ms(100), if self.misses_any(now) { LISTING_LASTS } else { Duration::from_mins(5) })
+            // A slow replica can miss a probe, so the first ones come soon.
+            let earlier = if self.misses_any(now) { 0 } else { self.probes.saturating_sub(1) };
+            (ms(100), PROBE_BACKOFF.nth(earlier))
         } else if self.followers.answering > self.counted {
             // A replica reports its offset only once a second, unless somebody waits for it.
             (ms(1), ms(100))
@@ -258,6 +266,7 @@ impl ReplicaCount {
     /// Notes that a probe has found no further replica.
     pub(in crate::redis) fn note_probe(&mut self, now: Instant) {
         self.probed_at = Some(now);
+        self.probes = self.probes.saturating_add(1);
     }
 
     /// Stops counting the replicas that lack a write. Returns how many counted before, if those were more.

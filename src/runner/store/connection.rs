@@ -382,12 +382,12 @@ impl BoundedConnection {
     /// Borrows a connection for a call with this time limit, and returns it with the end of that call.
     fn take_loan(&self, stop: &StopSignal, limit: Duration) -> Result<(Loan<'_>, Instant), CallError> {
         match self.wait_in_line(limit, |end| self.pool.lend(self.borrow_limit, stop, end, None))? {
-            (WaitOutcome::Served(loan), end) => Ok((loan, end)),
+            (WaitOutcome::Served(loan), end) => Ok((loan, end.min(Instant::now() + limit))),
             (WaitOutcome::Taken(_), _) => unreachable!("no call was offered"),
         }
     }
 
-    /// Calls `lend` with the end of a call that has this time limit, and returns both.
+    /// Calls `lend` with the latest end of a call that has this time limit, and returns both.
     ///
     /// If a client's connections are all waiting for a replica, that time is added here too.
     fn wait_in_line<T>(

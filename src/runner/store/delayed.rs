@@ -64,7 +64,7 @@ impl DelayedStore<'_> {
             // If a reply is lost, only a task with an idempotency key can safely be sent again.
             let has_idempotency_key = |draft: &DelayedDraft| draft.fingerprint.is_some();
             let script = |drafts: &[&DelayedDraft], kept_id: Option<&str>| {
-                // With the due time of its id, a repeat is the same member of the set.
+                // With the due time of its id, a repeat is the same member of the set. A coalescing one is newer, and replaces it.
                 let kept_due =
                     kept_id.and_then(due_micros_of).map(|micros| DueTime::At(Duration::from_micros(micros)));
                 dispatch_script(keys, set, kept_due.unwrap_or(due), drafts)

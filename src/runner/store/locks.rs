@@ -176,8 +176,9 @@ impl LockStore<'_> {
     /// may be more, or the first error.
     fn release_listed(&mut self, end: Instant) -> Result<bool, CallError> {
         let key = self.session.keys.ended_locks();
-        let listed: Vec<Vec<u8>> =
-            self.session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(MAX_LOCKS - 1))?;
+        let listed: Vec<Vec<u8>> = self
+            .session
+            .unconfirmed(|session| session.query(&key, cmd("ZRANGE").arg(&key).arg(0).arg(MAX_LOCKS - 1)))?;
 
         // It goes on after a failure, since other cluster nodes may work.
         // A member that is not released stays in the set for the next call.

@@ -70,13 +70,9 @@ impl EndingStore<'_> {
 
     /// Releases the locks and forwards the messages that a client's call has left, since the queue may have no instance.
     pub(crate) fn clean_up_for_client(&mut self) -> Result<(), Error> {
-        // An instance repeats whatever a failover loses of this.
-        let released = self.session.unconfirmed(|session| {
-            let mut endings = session.endings();
-            let released = endings.release_all_ended_locks();
-            endings.forward_outbox();
-            released
-        });
+        let released = self.release_all_ended_locks();
+        // The outbox keeps a message until its copy is confirmed.
+        self.session.unconfirmed(|session| session.endings().forward_outbox());
         released.map_err(|error| error.and("; an instance that serves the queue will try again"))
     }
 

@@ -162,7 +162,7 @@ fn on_a_cluster_many_tasks_are_dispatched_too_and_unique_ones_refused() {
     assert_eq!(results.iter().map(Result::is_ok).collect::<Vec<_>>(), [true, true, false]);
     assert_eq!(client.stats().expect("an answer").length, 1502);
 
-    // Each unique task takes calls of its own. After the first that fails, there are no others.
+    // After the first that fails, no other is added.
     nodes.iter().for_each(Server::freeze);
     let results = one.dispatch_many(&client, 3..1000);
     assert!(results[1..].iter().all(|result| {

@@ -1,3 +1,5 @@
+use std::ops::Range;
+
 use super::*;
 
 /// A follower's port, state, offset and lag.
@@ -58,20 +60,22 @@ fn a_replica_counts_from_when_it_is_in_sync_until_a_write_has_waited_in_vain() {
 }
 
 #[test]
-fn hidden_replicas_are_probed_for_until_there_is_no_further_one() {
+fn hidden_replicas_are_probed_for_less_and_less_often_unless_one_is_missed() {
     let enterprise = "connected_slaves:1\r\nslave0:ip=0.0.0.0,port=0,state=online,offset=0,lag=0\r\n";
     for text in ["role:master\r\n", enterprise] {
         let mut count = after(text);
         assert_eq!(count.plan(second(0)).counted, 0);
-        assert!(count.due_probe(second(0)).is_some());
-
         count.raise(1);
-        assert!(count.due_probe(second(0)).is_some());
-        count.note_probe(second(0));
-        assert!(count.due_probe(second(299)).is_none() && count.due_probe(second(300)).is_some());
 
-        count.lower(0, second(10));
-        assert!(count.due_probe(second(10)).is_none() && count.due_probe(second(11)).is_some());
+        let probes_in = |seconds: Range<u64>, count: &mut ReplicaCount| {
+            let is_due = |time: &u64| {
+                count.due_probe(second(*time)).map(|_| count.note_probe(second(*time))).is_some()
+            };
+            Vec::from_iter(seconds.filter(is_due))
+        };
+        assert_eq!(probes_in(0..1000, &mut count), [0, 1, 3, 7, 15, 31, 63, 127, 255, 511, 811]);
+        count.lower(0, second(1000));
+        assert_eq!(probes_in(1000..1004, &mut count), [1001, 1002, 1003]);
     }
 }
 

@@ -6,7 +6,7 @@ use super::{Answers, PollState, PollTarget, Sentinels};
 use crate::base::{Instant, log};
 use crate::redis::deadline::Deadline;
 use crate::redis::endpoint::primary::peers::{Listing, Peer};
-use crate::redis::endpoint::primary::proof::{self, FEWEST_FOR_MAJORITY, SentinelProof};
+use crate::redis::endpoint::primary::proof::{self, FEWEST_FOR_MAJORITY, Naming, SentinelProof};
 use crate::redis::endpoint::primary::votes::Vote;
 
 /// An answer of this age still shows what a Sentinel thinks now.
@@ -82,13 +82,14 @@ impl Sentinels {
     }
 
     /// Whether a Sentinel that has not been heard yet may be promoting a replica: they list more than the server's `followers`.
-    pub(in crate::redis) fn may_hide_failover(&self, followers: u32) -> bool {
-        let answers = self.answers();
-        let lists_more =
-            answers.namings.iter().flatten().any(|naming| naming.vote.replicas > Some(followers));
-        let is_any_unheard = answers.polls.iter().any(|poll| poll.last_began_at.is_none());
-        drop(answers);
-        lists_more && (is_any_unheard || self.is_learning())
+    pub(in crate::redis) fn may_hide_failover(&self, followers: u32, since: Option<Instant>) -> bool {
+        let lists_more = |naming: &Naming| naming.vote.replicas > Some(followers);
+        if !self.answers().namings.iter().flatten().any(lists_more) {
+            return false;
+        }
+        // In this order, since a Sentinel is learned before its answer is recorded.
+        let is_unheard = |poll: &PollState| poll.last_began_at.is_none() || poll.last_began_at < since;
+        self.is_learning() || self.answers().polls.iter().any(is_unheard)
     }
 
     fn is_learning(&self) -> bool {

@@ -11,6 +11,9 @@ use crate::redis::{
     CallError, Connection, Deadline, Demand, Repeat, Reply, Request, Round, Written, repeat_until_confirmed,
 };
 
+/// The bytes of a write, with its script, that cannot hold up others on a slow link.
+const LARGEST_SHARED: usize = 128 << 10;
+
 impl BoundedConnection {
     /// Sets whether every call waits for the replicas, and returns the setting before. Such a call is never repeated.
     pub(in crate::runner::store) fn set_confirming(&mut self, confirms_all: bool) -> bool {
@@ -106,19 +109,18 @@ impl BoundedConnection {
         demanded: u32,
         meanwhile: Option<&mut dyn FnMut()>,
     ) -> Result<Written, CallError> {
-        let is_shared = meanwhile.is_none() && self.pinned.is_none() && may_share(request);
+        let is_shared = meanwhile.is_none()
+            && self.pinned.is_none()
+            && may_share(request)
+            && request.size() <= LARGEST_SHARED;
+        let borrow_limit = if is_shared { self.borrow_limit.for_shared_write() } else { self.borrow_limit };
         // A node that hangs must not hold up the writes for another.
         let slot = self.pool.is_cluster().then(|| request.slot());
         let bounds =
             |end| CallBounds { confirmation: Some(Confirmation { demanded, slot }), ..self.bounds(end) };
         let (outcome, end) = self.wait_in_line(limit, |end| {
             let bounds = bounds(end);
-            self.pool.lend(
-                self.borrow_limit.for_write(),
-                &self.stop,
-                end,
-                is_shared.then_some((request, &bounds)),
-            )
+            self.pool.lend(borrow_limit, &self.stop, end, is_shared.then_some((request, &bounds)))
         })?;
         let loan = match outcome {
             WaitOutcome::Served(loan) => loan,
@@ -127,7 +129,8 @@ impl BoundedConnection {
 
         let others = if is_shared { loan.take_waiting_calls(request, &bounds(end)) } else { Vec::new() };
         let requests = Vec::from_iter(iter::once(request).chain(others.iter().map(|other| &other.request)));
-        let results = self.write_together(loan, &requests, Demand { replicas: demanded, end }, meanwhile);
+        let demand = Demand { replicas: demanded, end: end.min(Instant::now() + limit) };
+        let results = self.write_together(loan, &requests, demand, meanwhile);
         respond(others, results)
     }
 }

@@ -30,7 +30,7 @@ const OUTAGE_BACKOFF: Backoff = Backoff::quick_then_slow(Duration::ZERO, Duratio
 pub(crate) enum Borrower {
     Runner,
     Client,
-    /// A client that waits for replicas. It shares the client's limit, but leaves one connection to reads.
+    /// A client's write that can share its round trip. Such writes leave one of the client's connections to other calls.
     Writer,
 }
 
@@ -42,8 +42,8 @@ pub(crate) struct BorrowLimit {
 }
 
 impl BorrowLimit {
-    /// The same limit, for a call that waits for replicas.
-    pub(super) fn for_write(self) -> Self {
+    /// The same limit, for a write that can share its round trip.
+    pub(super) fn for_shared_write(self) -> Self {
         match self.borrower {
             Borrower::Runner => self,
             Borrower::Client | Borrower::Writer => Self { borrower: Borrower::Writer, ..self },

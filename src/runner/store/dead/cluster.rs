@@ -8,7 +8,7 @@ use redis::{Cmd, Value, cmd};
 use super::DeadLetterStore;
 use super::letter::{NeededLock, delayed, delayed_set, needed_lock, own_fields, retry_field, task_id};
 use crate::base::{millis, random};
-use crate::redis::{CallError, Reply};
+use crate::redis::{CallError, Outcome, Reply};
 use crate::runner::model::{DeadLetterFilter, Entry, FIELD, RETRY_FIELD, Requeued, UniqueLock};
 use crate::runner::store::locks::{LockRequest, TakenLock, UNLOCK};
 use crate::runner::store::reply::{list, lossy};
@@ -34,7 +34,7 @@ impl DeadLetterStore<'_> {
         let claims = Vec::from_iter(letters.iter().map(|letter| keys.requeue_claim(&letter.id)));
         // `UNLOCK` deletes a claim only if it has this value, so it is safe to send even if `CLAIM` has failed.
         let value = random::<u64>();
-        // Long enough for this call and five in `copy_and_delete`, even if each takes its whole timeout.
+        // Long enough for this call, the read, the locks, the copies and the deletion, even if each takes its whole timeout.
         let lasts_ms = millis(6 * self.session.call_limit());
 
         let takes = claims.iter().map(|claim| CLAIM.eval_with(&[claim], &[value, lasts_ms]));
@@ -79,6 +79,8 @@ impl DeadLetterStore<'_> {
         }
 
         let mut requeued = Vec::new();
+        // There are at most three targets.
+        copies.sort_by_cached_key(|(letter, _)| target(letter, keys));
         for copies in copies.chunk_by(|(one, _), (other, _)| target(one, keys) == target(other, keys)) {
             for ((letter, _), reply) in copies.iter().zip(self.add_copies(filter, copies)) {
                 match reply {
@@ -89,6 +91,10 @@ impl DeadLetterStore<'_> {
                     Ok(_) => requeued.push(letter.id.clone()),
                     Err(error) => first_error = first_error.or(Some(error)),
                 }
+            }
+            // The claims would not outlast several calls without an answer.
+            if first_error.as_ref().is_some_and(|error| error.outcome() != Outcome::Refused) {
+                break;
             }
         }
 

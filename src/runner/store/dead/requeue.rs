@@ -28,6 +28,10 @@ impl DeadLetterStore<'_> {
     /// Puts tasks back into the queue, the oldest first. They start afresh, and lose their `Failed` results.
     pub(crate) fn requeue(&mut self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
         let mut selection = Selection::begin(&mut self.session, filter, SortOrder::OldestFirst)?;
+        if self.session.keys.is_cluster {
+            // If the letters cannot be deleted, each attempt doubles the tasks of its first part.
+            selection.next_size = 1;
+        }
         let mut done = Requeued::default();
         while let Some(letters) =
             selection.next(&mut self.session).map_err(|error| after(done.tasks, error))?

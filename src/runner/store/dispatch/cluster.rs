@@ -94,13 +94,22 @@ impl UniqueDispatch<'_> {
 
         // Look for earlier dispatches with these idempotency keys first, or their locks would make these repeats duplicates.
         self.recall(&mut members);
-        let duplicates = self.take_locks(&mut members);
+        let mut duplicates = self.take_locks(&mut members);
         // Another producer may have sent the same idempotency key meanwhile.
         self.recall(&mut members);
-        for position in duplicates {
-            members[position].result.get_or_insert_with(|| Err(duplicate(self.task)));
+        duplicates.retain(|position| members[*position].result.is_none());
+        for position in &duplicates {
+            members[*position].result = Some(Err(duplicate(self.task)));
         }
         self.add(&mut members);
+        // The lock's holder may be an earlier task of this part, which has not been added after all.
+        for position in duplicates {
+            let mut errors =
+                members[..position].iter().filter_map(|member| member.result.as_ref()?.as_ref().err());
+            if let Some(error) = errors.find_map(|error| error_for_remaining(self.task, error)) {
+                members[position].result = Some(Err(error));
+            }
+        }
         self.release(&mut members);
 
         part.into_iter()
@@ -165,10 +174,10 @@ impl UniqueDispatch<'_> {
                     member.prepared.message = taken.lock.put_into(&member.prepared.message).into_owned();
                     member.must_release = true;
                 }
+                Err(_) if error_of_remaining.is_some() => {}
                 Err(error) => {
                     let failure = self.lock_failure(error.clone(), "");
-                    error_of_remaining =
-                        error_of_remaining.or_else(|| error_for_remaining(self.task, &failure));
+                    error_of_remaining = error_for_remaining(self.task, &failure);
                     member.result = Some(Err(failure));
                     member.lock_error = Some(error);
                 }
@@ -213,13 +222,16 @@ impl UniqueDispatch<'_> {
     /// Releases the locks of the tasks that were not added. If that fails, they stay until they expire.
     fn release(&mut self, members: &mut [&mut Member]) {
         let members = Vec::from_iter(members.iter_mut().filter(|member| member.must_release));
-        let (locks, limit) = (Vec::from_iter(members.iter().map(|member| &member.lock)), self.quarters(4));
+        let locks = Vec::from_iter(members.iter().map(|member| &member.lock));
+        // A wait for replicas may have used up the time.
+        let limit = self.quarters(4).max(self.session.call_limit() / 8);
         let results = self.session.locks().release_either_key(&locks, limit);
         for (member, _) in members.into_iter().zip(results).filter(|(_, result)| result.is_err()) {
-            if let Some(error) = member.lock_error.take() {
-                let remark = format!("; the lock may be held until it expires, in {:?}", member.lasts);
-                member.result = Some(Err(self.lock_failure(error, &remark)));
-            }
+            let remark = format!("; the lock may be held until it expires, in {:?}", member.lasts);
+            member.result = match member.lock_error.take() {
+                Some(error) => Some(Err(self.lock_failure(error, &remark))),
+                None => member.result.take().map(|result| result.map_err(|error| error.and(&remark))),
+            };
         }
     }
 

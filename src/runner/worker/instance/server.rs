@@ -53,6 +53,7 @@ impl KnownServer {
 
 /// Whether the script was refused for good. A proxy may do that with any error, which must not hold up the fetches.
 fn is_lasting(error: &CallError) -> bool {
-    let is_unfamiliar = matches!(error.code(), Some(ErrorCode::Generic | ErrorCode::Other));
+    let is_unfamiliar =
+        matches!(error.code(), Some(ErrorCode::Unsupported | ErrorCode::Generic | ErrorCode::Other));
     error.outcome() == Outcome::Refused && (error.class() == ErrorClass::Permanent || is_unfamiliar)
 }

@@ -1,8 +1,9 @@
 //! Which replicas a write waits for.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
-use harness::command_proxy;
+use harness::{Relay, command_proxy};
 
 use super::*;
 use crate::connections::imitations::{AZURE, ENTERPRISE, LOADING_REPLICA, MIGRATION};
@@ -30,14 +31,13 @@ fn dispatch(client: &Client, count: u32) {
     (0..count).for_each(|number| _ = plain().dispatch(client, &number).expect("it succeeds"));
 }
 
-/// Dispatches until the client has found `count` hidden replicas. A busy machine can make it miss one.
-fn client_that_knows(count: usize, url: &str, servers: &Replicas) -> Client {
+/// Dispatches until the client has found a hidden replica. A busy machine can make it miss one.
+fn client_that_knows(url: &str, servers: &Replicas) -> Client {
     eventually(CAP, || {
-        let client = client(url);
-        dispatch(&client, count as u32 + 1);
-        let before = servers.master.admin().calls("wait");
+        let (client, before) = (client(url), servers.master.admin().calls("wait"));
         dispatch(&client, 1);
-        (servers.master.admin().calls("wait") > before).then_some(client).ok_or("it does not wait")
+        // It has asked for a second one.
+        (servers.master.admin().calls("wait") > before + 1).then_some(client).ok_or("it has found none")
     })
 }
 
@@ -60,7 +60,7 @@ fn a_write_waits_for_a_replica_that_the_server_hides() {
     for imitation in [AZURE, ENTERPRISE] {
         let servers = Replicas::start(1);
         let service = imitation.before(&servers.master);
-        assert_waits_for(&servers, 0, &client_that_knows(1, &service.url(), &servers));
+        assert_waits_for(&servers, 0, &client_that_knows(&service.url(), &servers));
     }
 }
 
@@ -69,18 +69,18 @@ fn a_user_without_info_waits_for_the_replica() {
     let servers = Replicas::start(1);
     ok(&servers.master, &["ACL", "SETUSER", "app", "on", ">app", "~*", "&*", "+@all", "-@dangerous"]);
     let url = format!("redis://app:app@{}", servers.master.address());
-    assert_waits_for(&servers, 0, &client_that_knows(1, &url, &servers));
+    assert_waits_for(&servers, 0, &client_that_knows(&url, &servers));
 }
 
 #[test]
-fn a_follower_that_never_acknowledges_costs_at_most_one_brief_wait() {
+fn a_follower_that_never_acknowledges_costs_at_most_one_brief_wait_a_second() {
     in_own_process(|| {
         let logged = warnings();
         for (imitation, waits) in [(ENTERPRISE, 1), (AZURE, 1), (LOADING_REPLICA, 0)] {
-            let server = Server::start();
+            let (server, began) = (Server::start(), std::time::Instant::now());
             let service = imitation.before(&server);
             dispatch(&client(&service.url()), 5);
-            assert_eq!(server.admin().calls("wait"), waits);
+            assert!(server.admin().calls("wait") <= waits * (1 + began.elapsed().as_secs()));
         }
         assert_eq!(logged.with("replicas"), [""; 0]);
     });
@@ -101,17 +101,35 @@ fn a_write_waits_for_the_replica_and_not_for_a_tool_beside_it() {
     });
 }
 
-#[test]
-fn a_passing_error_of_a_proxy_fails_one_write_and_the_next_one_waits_again() {
-    let (servers, fails) = (Replicas::start(1), AtomicBool::new(true));
-    let proxy = command_proxy::start(&servers.master, move |command| {
-        if command[0] == b"WAIT" && fails.swap(false, Ordering::Relaxed) {
-            *command =
-                ["EVAL", "return redis.error_reply('ERR upstream failure')", "0"].map(Vec::from).to_vec();
+/// A proxy that answers the first `count` waits with this error. It also returns how many waits it has seen.
+fn failing_waits(server: &Server, error: &'static str, count: u32) -> (Relay, Arc<AtomicU32>) {
+    let seen = Arc::<AtomicU32>::default();
+    let counter = Arc::clone(&seen);
+    let proxy = command_proxy::start(server, move |command| {
+        if command[0] == b"WAIT" && counter.fetch_add(1, Ordering::Relaxed) < count {
+            *command = ["EVAL", "return {err = ARGV[1]}", "0", error].map(Vec::from).to_vec();
         }
     });
-    let client = client(&format!("redis://{}", proxy.address));
+    (proxy, seen)
+}
+
+#[test]
+fn a_passing_error_of_a_proxy_fails_one_write_and_the_next_one_waits_again() {
+    for error in ["ERR upstream failure", "NOAUTH Authentication required."] {
+        let servers = Replicas::start(1);
+        let (proxy, _) = failing_waits(&servers.master, error, 1);
+        let client = client(&format!("redis://{}", proxy.address));
+        servers.cut(0);
+        assert_eq!(plain().dispatch(&client, &1).expect_err(error).kind(), ErrorKind::Unknown);
+        assert_waits_for(&servers, 0, &client);
+    }
+}
+
+#[test]
+fn a_proxy_that_lacks_wait_takes_tasks_and_is_asked_only_once() {
+    let servers = Replicas::start(1);
+    let (proxy, waits) = failing_waits(&servers.master, "ERR unsupported command 'wait'", u32::MAX);
     servers.cut(0);
-    assert_eq!(plain().dispatch(&client, &1).expect_err("it is not confirmed").kind(), ErrorKind::Unknown);
-    assert_waits_for(&servers, 0, &client);
+    dispatch(&client(&format!("redis://{}", proxy.address)), 5);
+    assert_eq!(waits.load(Ordering::Relaxed), 1);
 }

@@ -59,7 +59,7 @@ const CALLS: [Call; 7] = [
         make: |client, number| {
             named("many").dispatch_many(client, [number; 3]).into_iter().try_for_each(|it| it.map(drop))
         },
-        stored: |server| length(server, "g:many").div_ceil(3),
+        stored: |server| length(server, "g:many") / 3,
     },
     Call {
         name: "a delayed task",
@@ -114,6 +114,7 @@ fn a_call_that_is_cut_off_says_truly_what_has_become_of_its_write() {
             let (on_replica, on_primary) = (stored(servers.replica(0)) - 1, stored(&servers.master) - 1);
             match result.map_err(|error| error.kind()) {
                 Ok(()) => assert_eq!((on_replica, on_primary), (1, 1), "{name}, {cut:?}"),
+                Err(_) if name.contains("idempotency") => panic!("it is not repeated, {cut:?}"),
                 Err(ErrorKind::Unknown) => assert!(on_primary <= 1, "{name}, {cut:?}"),
                 Err(kind) => assert_eq!(on_primary, 0, "{name}, {cut:?}: {kind:?}"),
             }
