@@ -158,12 +158,12 @@ impl Connection {
 
     fn plan(&self, server: &Address) -> Plan {
         let mut plan = self.connector.endpoint.replicas.with(server, |count| count.plan(Instant::now()));
-        // After a failover, only its position shows whether a write has survived.
+        // A write that is not confirmed at once may meet a failover. Then only its position shows whether it has survived.
         if let Some(sentinels) = self.sentinels()
             && !plan.followers.is_hidden
             && !plan.refuses_wait
         {
-            plan.needs_listing |= plan.counted > 0 || sentinels.replicas_in_failover(server).is_some();
+            plan.needs_listing |= plan.is_delayed || sentinels.replicas_in_failover(server).is_some();
         }
         plan
     }
@@ -177,7 +177,7 @@ impl Connection {
 
     /// Waits until the replicas have the writes of this response, whose call was the last one to its server.
     fn confirm(&mut self, key: &str, mut response: Response, limits: Limits<'_>) -> Written {
-        let server = response.route.last_node.clone().or_else(|| self.last_server.clone());
+        let server = response.route.last_node.take().or_else(|| self.last_server.clone());
         let Some(server) = server.filter(|_| may_have_written(&response)) else { return response.into() };
 
         let began = Instant::now();
@@ -274,7 +274,7 @@ impl<'a> Write<'a> {
     /// Takes the replies that have come with the write.
     fn confirm(&mut self, listing: Option<Reply>, wait: Option<Acknowledgements>) -> Result<(), String> {
         let began = Instant::now();
-        let result = self.count(listing).and_then(|plan| {
+        let result = self.count(listing, wait.as_ref()).and_then(|plan| {
             match &wait {
                 Some(Ok(acknowledged)) => self.progress.acknowledged = *acknowledged,
                 Some(Err(error)) if !self.may_go_without(error) && error.outcome() == Outcome::Refused => {
@@ -296,18 +296,20 @@ impl<'a> Write<'a> {
     }
 
     /// Finds out how many replicas count.
-    fn count(&mut self, listing: Option<Reply>) -> Result<Plan, String> {
+    fn count(&mut self, listing: Option<Reply>, wait: Option<&Acknowledgements>) -> Result<Plan, String> {
         let mut plan = self.connection.plan(self.server);
+        if matches!(wait, Some(Ok(acknowledged)) if *acknowledged < plan.counted) {
+            self.with_count(|count| count.note_delay(Instant::now()));
+            plan = self.connection.plan(self.server);
+        }
         if let Some(listing) = listing.or_else(|| plan.needs_listing.then(|| self.list())) {
-            let is_first = self.with_count(|count| count.is_new());
             self.note(listing)?;
             plan = self.connection.plan(self.server);
-            let since = is_first.then(Instant::now);
-            if self.connection.connector.await_all_sentinels(plan.followers, since, self.limits.deadline) {
-                // This fails if one of them has named another primary.
-                let listing = self.list();
-                self.note(listing)?;
-            }
+        }
+        if self.connection.connector.await_all_sentinels(&plan, self.limits.deadline) {
+            // This fails if one of them has named another primary.
+            let listing = self.list();
+            self.note(listing)?;
         }
         self.progress.counted = plan.counted;
         self.progress.tools = plan.followers.tools;

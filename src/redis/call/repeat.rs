@@ -81,7 +81,7 @@ pub(crate) fn repeat_until_confirmed(
             has_followed: past.has_moved && !is_retry,
             retries: past.retries + u32::from(is_retry),
         };
-        let positions = Vec::from_iter(round.writes.iter().map(|(position, _)| *position));
+        let positions = Vec::from_iter(round.writes.into_iter().map(|(position, _)| position));
         for (position, reply) in positions.into_iter().zip(response.replies) {
             writes[position].note(reply, unconfirmed.as_ref());
         }

@@ -11,7 +11,7 @@ use crate::redis::endpoint::Topology;
 use crate::redis::endpoint::poller::{Poller, Pollers};
 use crate::redis::endpoint::primary::proof::SentinelProof;
 use crate::redis::endpoint::primary::search::{PrimarySearch, SearchFailure, SearchStep};
-use crate::redis::endpoint::replicas::Followers;
+use crate::redis::endpoint::replicas::Plan;
 use crate::redis::endpoint::sentinel::{ExtraPolls, Sentinels, Waiter};
 use crate::redis::endpoint::server::{Address, Server};
 use crate::redis::error::{CallError, more_useful};
@@ -119,26 +119,24 @@ impl Connector {
         sentinels.proof(server, since)
     }
 
-    /// Only the Sentinel that runs a failover tells of it, and a new process may not have heard that one. So if the primary
-    /// lacks a replica, this waits briefly until each has been polled, with `since` after that time. Returns whether it has waited.
-    pub(in crate::redis) fn await_all_sentinels(
-        &self,
-        followers: Followers,
-        since: Option<Instant>,
-        deadline: &Deadline,
-    ) -> bool {
+    /// Only the Sentinel that runs a failover tells of it, and a new process has not seen the promoted replica leave. So if a
+    /// server lacks a replica at its first listing, this waits briefly until each has been polled. Returns whether it has waited.
+    pub(in crate::redis) fn await_all_sentinels(&self, plan: &Plan, deadline: &Deadline) -> bool {
         const LIMIT: Duration = Duration::from_millis(250);
         const PAUSE: Duration = Duration::from_millis(1);
 
-        let (Topology::Sentinel(sentinels), Some(pollers)) = (&self.endpoint.topology, &self.pollers) else {
+        let (Topology::Sentinel(sentinels), Some(pollers), Some(since)) =
+            (&self.endpoint.topology, &self.pollers, plan.first_listed_at)
+        else {
             return false;
         };
+        let Plan { followers, .. } = plan;
         let is_in_doubt = || sentinels.may_hide_failover(followers.replicas + followers.tools, since);
-        if followers.is_hidden || !is_in_doubt() {
+        if since.elapsed() >= LIMIT || followers.is_hidden || !is_in_doubt() {
             return false;
         }
         pollers.poll_now();
-        let deadline = deadline.at_most(LIMIT);
+        let deadline = deadline.at_most((since + LIMIT).time_left());
         while is_in_doubt() && deadline.remaining().is_some() {
             deadline.pause(PAUSE).ok();
         }

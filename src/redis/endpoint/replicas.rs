@@ -48,7 +48,9 @@ pub(in crate::redis) struct ReplicaCount {
     history: Option<String>,
     /// An offset of that history, and when it was read. A replica has caught up once it is there.
     mark: Option<(u64, Instant)>,
+    first_listed_at: Option<Instant>,
     listed_until: Option<Instant>,
+    delayed_until: Option<Instant>,
     /// How many counted before some were dropped, and until when those are expected back.
     missed: Option<(u32, Instant)>,
     probed_at: Option<Instant>,
@@ -81,6 +83,9 @@ pub(in crate::redis) struct Plan {
     pub(in crate::redis) followers: Followers,
     pub(in crate::redis) needs_listing: bool,
     pub(in crate::redis) refuses_wait: bool,
+    /// Whether a replica has been late just now.
+    pub(in crate::redis) is_delayed: bool,
+    pub(in crate::redis) first_listed_at: Option<Instant>,
 }
 
 /// A place in a server's history.
@@ -201,7 +206,7 @@ impl ReplicaCounts {
 
 impl ReplicaCount {
     pub(in crate::redis) fn plan(&self, now: Instant) -> Plan {
-        let Self { counted, followers, .. } = *self;
+        let Self { counted, followers, first_listed_at, .. } = *self;
         if Some(now) < self.refused_until {
             return Plan { refuses_wait: true, ..Plan::default() };
         }
@@ -209,12 +214,13 @@ impl ReplicaCount {
         let is_unsettled =
             counted < followers.replicas || self.misses_any(now) || (counted > 0 && followers.tools > 0);
         let needs_listing = Some(now) >= self.listed_until || (is_unsettled && !followers.is_hidden);
-        Plan { counted, followers, needs_listing, refuses_wait: false }
+        let is_delayed = Some(now) < self.delayed_until;
+        Plan { counted, followers, needs_listing, refuses_wait: false, is_delayed, first_listed_at }
     }
 
-    /// Whether the server has never been asked for a listing.
-    pub(in crate::redis) fn is_new(&self) -> bool {
-        self.listed_until.is_none()
+    /// Notes that a replica has missed the brief wait behind a write.
+    pub(in crate::redis) fn note_delay(&mut self, now: Instant) {
+        self.delayed_until = Some(now + REPLICA_WAIT);
     }
 
     pub(in crate::redis) fn note(&mut self, listing: &Info<'_>, now: Instant) {
@@ -223,6 +229,7 @@ impl ReplicaCount {
             *self = Self { history: history.map(str::to_owned), refusals: self.refusals, ..Self::default() };
         }
         self.followers = Followers::of(listing);
+        self.first_listed_at.get_or_insert(now);
         self.listed_until = Some(now + LISTING_LASTS);
 
         let mark = self.mark.map_or(0, |(offset, _)| offset);
@@ -265,8 +272,11 @@ impl ReplicaCount {
 
     /// Notes that a probe has found no further replica.
     pub(in crate::redis) fn note_probe(&mut self, now: Instant) {
+        // Those of other threads may have ended just before.
+        if self.due_probe(now).is_some() {
+            self.probes = self.probes.saturating_add(1);
+        }
         self.probed_at = Some(now);
-        self.probes = self.probes.saturating_add(1);
     }
 
     /// Stops counting the replicas that lack a write. Returns how many counted before, if those were more.

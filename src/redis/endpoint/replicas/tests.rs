@@ -66,6 +66,9 @@ fn hidden_replicas_are_probed_for_less_and_less_often_unless_one_is_missed() {
         let mut count = after(text);
         assert_eq!(count.plan(second(0)).counted, 0);
         count.raise(1);
+        // Several threads probe at once.
+        assert!(count.due_probe(second(0)).is_some());
+        (0..8).for_each(|_| count.note_probe(second(0)));
 
         let probes_in = |seconds: Range<u64>, count: &mut ReplicaCount| {
             let is_due = |time: &u64| {
@@ -73,7 +76,7 @@ fn hidden_replicas_are_probed_for_less_and_less_often_unless_one_is_missed() {
             };
             Vec::from_iter(seconds.filter(is_due))
         };
-        assert_eq!(probes_in(0..1000, &mut count), [0, 1, 3, 7, 15, 31, 63, 127, 255, 511, 811]);
+        assert_eq!(probes_in(0..1000, &mut count), [1, 3, 7, 15, 31, 63, 127, 255, 511, 811]);
         count.lower(0, second(1000));
         assert_eq!(probes_in(1000..1004, &mut count), [1001, 1002, 1003]);
     }

@@ -81,14 +81,14 @@ impl Sentinels {
         }
     }
 
-    /// Whether a Sentinel that has not been heard yet may be promoting a replica: they list more than the server's `followers`.
-    pub(in crate::redis) fn may_hide_failover(&self, followers: u32, since: Option<Instant>) -> bool {
+    /// Whether a Sentinel that has not been polled since then may be promoting a replica: they list more than the server's `followers`.
+    pub(in crate::redis) fn may_hide_failover(&self, followers: u32, since: Instant) -> bool {
         let lists_more = |naming: &Naming| naming.vote.replicas > Some(followers);
         if !self.answers().namings.iter().flatten().any(lists_more) {
             return false;
         }
         // In this order, since a Sentinel is learned before its answer is recorded.
-        let is_unheard = |poll: &PollState| poll.last_began_at.is_none() || poll.last_began_at < since;
+        let is_unheard = |poll: &PollState| poll.last_began_at < Some(since);
         self.is_learning() || self.answers().polls.iter().any(is_unheard)
     }
 

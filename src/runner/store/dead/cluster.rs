@@ -34,7 +34,7 @@ impl DeadLetterStore<'_> {
         let claims = Vec::from_iter(letters.iter().map(|letter| keys.requeue_claim(&letter.id)));
         // `UNLOCK` deletes a claim only if it has this value, so it is safe to send even if `CLAIM` has failed.
         let value = random::<u64>();
-        // Long enough for this call, the read, the locks, the copies and the deletion, even if each takes its whole timeout.
+        // One call limit for each step from this call to the deletion.
         let lasts_ms = millis(6 * self.session.call_limit());
 
         let takes = claims.iter().map(|claim| CLAIM.eval_with(&[claim], &[value, lasts_ms]));
@@ -52,7 +52,7 @@ impl DeadLetterStore<'_> {
     /// Adds tasks to the queue, and then deletes their dead letters. If the process dies in between, the next attempt adds the
     /// tasks again. `done` counts each as requeued, a duplicate or superseded, or not at all if its letter is gone.
     ///
-    /// If some fail, it finishes the others and returns the first error.
+    /// If some fail, it still deletes the letters of those that were added, and returns the first error.
     fn copy_and_delete<'a>(
         &mut self,
         filter: &DeadLetterFilter,
@@ -82,7 +82,10 @@ impl DeadLetterStore<'_> {
         // There are at most three targets.
         copies.sort_by_cached_key(|(letter, _)| target(letter, keys));
         for copies in copies.chunk_by(|(one, _), (other, _)| target(one, keys) == target(other, keys)) {
-            for ((letter, _), reply) in copies.iter().zip(self.add_copies(filter, copies)) {
+            let replies = self.add_copies(filter, copies);
+            let is_unanswered =
+                replies.iter().any(|reply| reply.as_ref().is_err_and(|it| it.outcome() != Outcome::Refused));
+            for ((letter, _), reply) in copies.iter().zip(replies) {
                 match reply {
                     // The script returns 0 for a superseded letter. Nothing else does.
                     Ok(Value::Int(0)) if delayed(letter).is_none() => {
@@ -93,7 +96,7 @@ impl DeadLetterStore<'_> {
                 }
             }
             // The claims would not outlast several calls without an answer.
-            if first_error.as_ref().is_some_and(|error| error.outcome() != Outcome::Refused) {
+            if is_unanswered {
                 break;
             }
         }

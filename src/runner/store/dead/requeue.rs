@@ -28,10 +28,6 @@ impl DeadLetterStore<'_> {
     /// Puts tasks back into the queue, the oldest first. They start afresh, and lose their `Failed` results.
     pub(crate) fn requeue(&mut self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
         let mut selection = Selection::begin(&mut self.session, filter, SortOrder::OldestFirst)?;
-        if self.session.keys.is_cluster {
-            // If the letters cannot be deleted, each attempt doubles the tasks of its first part.
-            selection.next_size = 1;
-        }
         let mut done = Requeued::default();
         while let Some(letters) =
             selection.next(&mut self.session).map_err(|error| after(done.tasks, error))?
@@ -80,7 +76,14 @@ impl DeadLetterStore<'_> {
         if !moved.is_empty() {
             self.requeue_by_script(filter, &moved, done)?;
         }
-        // A letter that the first read has cut may have any size, so it goes alone.
+        // If letters cannot be deleted, each attempt doubles the tasks that it adds. So they go alone until one has succeeded.
+        let mut copied = &copied[..];
+        while done.tasks == 0
+            && let Some(first) = copied.split_off(..1)
+        {
+            self.requeue_by_copy(filter, first, done)?;
+        }
+        // A letter that the first read has cut may have any size, so it goes alone too.
         for letters in copied.chunk_by(|one, other| !is_large(one) && !is_large(other)) {
             self.requeue_by_copy(filter, letters, done)?;
         }

@@ -1,5 +1,6 @@
 //! Sending any number of tasks, in parts of a bounded size.
 
+use std::borrow::Cow;
 use std::iter::{self, Fuse, Peekable};
 
 use redis::{Cmd, Value};
@@ -156,8 +157,12 @@ impl<'a> PartSender<'a> {
 
         let request = |round: &Round<'_>| {
             let commands = round.writes.chunks(per_command_in(round)).map(|writes| {
-                let chunk = Vec::from_iter(writes.iter().map(|(position, _)| tasks[*position]));
-                command(&chunk, writes[0].1.and_then(text))
+                let ((first, answer), (last, _)) = (writes[0], writes[writes.len() - 1]);
+                let chunk = match &tasks[first..=last] {
+                    all if all.len() == writes.len() => Cow::Borrowed(all),
+                    _ => writes.iter().map(|(position, _)| tasks[*position]).collect(),
+                };
+                command(&chunk, answer.and_then(text))
             });
             Request::about(self.key).with(commands)
         };
