@@ -1,6 +1,6 @@
 //! Single dispatches from one thread and from 64, with default options, beside those of an earlier commit.
 //!
-//! `cargo bench --bench producers -- COMMIT` takes about two minutes after the builds, and needs the git history. The goals
+//! `cargo bench --bench producers -- COMMIT` takes about three minutes after the builds, and needs the git history. The goals
 //! are for fc26c929. `-- --quick` has one pair of trials for each row.
 
 #![allow(clippy::print_stdout, reason = "a benchmark prints what it has measured")]
@@ -71,7 +71,7 @@ impl Comparison<'_> {
         };
 
         let (mut new, mut old) = (Vec::new(), Vec::new());
-        for round in 0..if report::is_quick() { 1 } else { 9 } {
+        for round in 0..if report::is_quick() { 1 } else { 15 } {
             let mut pair = [(&*own, &mut new), (self.0, &mut old)];
             pair.rotate_left(round % 2);
             for (program, rates) in pair {

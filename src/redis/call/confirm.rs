@@ -180,6 +180,15 @@ impl Connection {
         let server = response.route.last_node.take().or_else(|| self.last_server.clone());
         let Some(server) = server.filter(|_| may_have_written(&response)) else { return response.into() };
 
+        let was_asked = response.listing.is_some() || response.wait.is_some();
+        if !was_asked
+            && limits.demand.replicas == 0
+            && self.sentinels().is_none()
+            && self.plan(&server).is_alone()
+        {
+            return response.into();
+        }
+
         let began = Instant::now();
         let mut write = Write::new(self, key, &server, &mut response.route, limits);
         let result = write.confirm(response.listing.take(), response.wait.take());

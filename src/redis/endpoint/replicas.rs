@@ -133,6 +133,13 @@ pub(in crate::redis) enum Step {
     },
 }
 
+impl Plan {
+    /// Whether the server is known to have no follower.
+    pub(in crate::redis) fn is_alone(&self) -> bool {
+        self.counted == 0 && !self.needs_listing && self.followers == Followers::default()
+    }
+}
+
 impl Progress {
     /// How many replicas are sure to have the write.
     pub(in crate::redis) fn proven(self) -> u32 {
