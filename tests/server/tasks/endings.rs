@@ -22,6 +22,7 @@ use taskrunner::runner::{
 };
 
 use self::unreadable::Detour;
+use super::replicated::Replicated;
 use crate::connections::logins::set_user;
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -129,13 +130,17 @@ fn cases(features: &[u16]) -> Vec<Case> {
     cases
 }
 
-/// Every set of features in a full soak run. Otherwise none, each alone, each in a batch, and two sets of as many as
-/// fit together.
+/// Every set of features in a full soak run.
 fn feature_sets() -> Vec<u16> {
+    rounds(Vec::from_iter(0..=ALL), picked_feature_sets())
+}
+
+/// No feature, each alone, each in a batch, and two sets of as many as fit together.
+fn picked_feature_sets() -> Vec<u16> {
     let full = [ALL & !(COALESCING | IDEMPOTENCY_KEY), ALL & !(UNIQUE | BATCH)];
     let is_picked =
         |features: &u16| (features & !BATCH).count_ones() <= 1 || full.contains(&(features | BY_NAME));
-    (0..=ALL).filter(|features| rounds(true, is_picked(features))).collect()
+    (0..=ALL).filter(is_picked).collect()
 }
 
 /// The task that a case is about. Other tasks of its name are told apart by their payloads.
@@ -358,8 +363,8 @@ fn queue_of(features: u16) -> &'static str {
     if features & SECOND_QUEUE != 0 { "second" } else { "queue" }
 }
 
-/// Runs the cases through this port. Runners have only the commands that the guide lists for them.
-fn run_all(server: &Server, scheme: &str, port: u16, cases: Vec<Case>) {
+/// Runs the cases through this URL, which has no login. Runners have only the commands that the guide lists for them.
+fn run_all(server: &Server, url: &str, cases: Vec<Case>) {
     let guide = include_str!("../../../src/guide/redis.md");
     let rules = guide[guide.find("ACL SETUSER tasks").expect("it is documented")..].split("```").next();
     let commands = rules.expect("a code block").split_whitespace().filter(|rule| rule.starts_with('+'));
@@ -367,7 +372,7 @@ fn run_all(server: &Server, scheme: &str, port: u16, cases: Vec<Case>) {
     set_user(server, "runner", &runner);
     set_user(server, "client", &[&runner[..], &["+zcard", "+zcount", "+xrevrange", "+zscan"]].concat());
     let (urls, cases) = (
-        ["runner", "client"].map(|user| format!("{scheme}://{user}:{user}@127.0.0.1:{port}")),
+        ["runner", "client"].map(|user| url.replacen("://", &format!("://{user}:{user}@"), 1)),
         Mutex::new(cases),
     );
     let next = || cases.lock().expect("no panic with it").pop();
@@ -385,11 +390,21 @@ fn run_all(server: &Server, scheme: &str, port: u16, cases: Vec<Case>) {
 #[test]
 fn on_a_server() {
     let server = Server::start();
-    run_all(&server, "redis", server.port(), cases(&feature_sets()));
+    run_all(&server, &server.plain_url(), cases(&feature_sets()));
 }
 
 #[test]
 fn on_a_cluster() {
     let [node] = super::hosted::nodes();
-    run_all(&node, "redis+cluster", node.port(), cases(&feature_sets()));
+    run_all(&node, &node.plain_url().replace("redis:", "redis+cluster:"), cases(&feature_sets()));
+}
+
+/// Runs the picked sets of features, and unless this is a full soak run only every fourth case.
+pub(super) fn run_with_replicas(servers: &Replicated) {
+    let mut cases = Vec::from_iter(cases(&picked_feature_sets()).into_iter().step_by(rounds(1, 4)));
+    // A case counts each run, which a failover may repeat. So that comes between two cases.
+    let later = cases.split_off(cases.len() / 2);
+    run_all(servers.primary(), &servers.url(), cases);
+    servers.fail_over_and_back();
+    run_all(servers.primary(), &servers.url(), later);
 }

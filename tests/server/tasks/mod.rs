@@ -50,6 +50,7 @@ mod queue_commands;
 mod queue_options;
 mod queues;
 mod refusals;
+mod replicated;
 mod retries;
 mod round_trips;
 mod routing;

@@ -22,12 +22,13 @@ use std::env;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use harness::fleet::child_arguments;
-use harness::{CAP, Server, eventually};
+use harness::{CAP, Server, eventually, rounds};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
 use self::group::Group;
 use self::operation::Operation;
+use super::replicated::Replicated;
 
 const STEPS: usize = 200;
 const GROUPS: [[&str; 2]; 3] =
@@ -35,9 +36,13 @@ const GROUPS: [[&str; 2]; 3] =
 
 /// Runs a sequence for each seed. If one fails, this prints its seed and the operations that it has logged.
 fn for_each_seed(sequence: impl Fn(&mut StdRng, &mut Vec<String>)) {
+    for_every_nth_seed(1, sequence);
+}
+
+fn for_every_nth_seed(step: usize, sequence: impl Fn(&mut StdRng, &mut Vec<String>)) {
     let setting = |name, default: u64| env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let first = setting("QUEUE_MODEL_SEED", 1);
-    for seed in first..first + setting("QUEUE_MODEL_SEQUENCES", 1) {
+    for seed in (first..first + setting("QUEUE_MODEL_SEQUENCES", 1)).step_by(step) {
         let mut log = Vec::new();
         let result = catch_unwind(AssertUnwindSafe(|| sequence(&mut StdRng::seed_from_u64(seed), &mut log)));
         assert!(
@@ -55,8 +60,48 @@ fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
         return process::serve(url, group, number, version);
     }
     for_each_seed(|random, log| {
-        let server = Server::start();
-        let mut groups = GROUPS[random.random_range(0..GROUPS.len())].map(|name| Group::new(&server, name));
+        let (server, names) = (Server::start(), GROUPS[random.random_range(0..GROUPS.len())]);
+        Sequence { server: &server, url: &server.url(), names, steps: STEPS, disturb: &|| () }
+            .run(random, log);
+    });
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_rules_hold_under_sentinel_through_failovers() {
+    with_replicas(Replicated::under_sentinel);
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_rules_hold_on_a_cluster_with_a_distant_replica() {
+    with_replicas(Replicated::on_a_cluster);
+}
+
+fn with_replicas(start: fn() -> Replicated) {
+    // These take longer.
+    for_every_nth_seed(6, |random, log| {
+        let servers = start();
+        let (server, url, disturb) = (servers.primary(), &servers.url(), &|| servers.fail_over_and_back());
+        // With a hash tag in these names, a cluster has the same keys as a single server.
+        Sequence { server, url, names: GROUPS[1], steps: rounds(STEPS, 40), disturb }.run(random, log);
+    });
+}
+
+/// One run of the model.
+struct Sequence<'a> {
+    server: &'a Server,
+    url: &'a str,
+    names: [&'a str; 2],
+    steps: usize,
+    /// Called now and then between two steps. It must change nothing that the model knows.
+    disturb: &'a dyn Fn(),
+}
+
+impl Sequence<'_> {
+    fn run(&self, random: &mut StdRng, log: &mut Vec<String>) {
+        let Self { server, url, names, steps, disturb } = *self;
+        let mut groups = names.map(|name| Group::new(server, url, name));
         let mut step = |groups: &mut [Group<'_>], index: usize, operation: Operation| {
             log.push(format!("group {index}: {operation:?}"));
             groups[index].perform(&operation);
@@ -72,7 +117,10 @@ fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
                 locks => Err(format!("expected {expected} locks, found {locks:?}")),
             });
         };
-        for _ in 0..STEPS {
+        for number in 0..steps {
+            if number % 100 == 30 {
+                disturb();
+            }
             let index = random.random_range(0..groups.len());
             let seed: u64 = random.random();
             let for_schedules = &mut StdRng::seed_from_u64(!seed);
@@ -93,8 +141,8 @@ fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
                 step(&mut groups, index, operation);
             }
         }
-        assert_nothing_is_left(&server);
-    });
+        assert_nothing_is_left(server);
+    }
 }
 
 /// Once all tasks have ended, there are only empty streams, expiring records and the keys that belong to a group as a whole.
@@ -109,6 +157,7 @@ fn assert_nothing_is_left(server: &Server) {
         ":reclaim:",
         ":queues",
         ":history:",
+        ":token",
     ];
     for key in server.command(&["KEYS", "*"]).list().iter().map(|key| key.text()) {
         match server.command(&["TYPE", key]).text() {

@@ -2,9 +2,10 @@
 
 use harness::electors::side_by_side;
 use harness::sentinels::MASTER;
-use harness::{Proxy, Reply, Sentinels};
+use harness::{Proxy, Sentinels};
 
 use super::*;
+use crate::tasks::replicated::order_failover;
 
 /// A call that confirms a write.
 struct Call {
@@ -122,18 +123,12 @@ fn a_call_that_is_cut_off_says_truly_what_has_become_of_its_write() {
     });
 }
 
-fn order_failover(servers: &Sentinels, sentinel: usize) {
-    let order = || servers.sentinel(sentinel).command(&["SENTINEL", "FAILOVER", MASTER]);
-    eventually(CAP, || Some(order()).filter(|reply| matches!(reply, Reply::Text(_))).ok_or("it is refused"));
-}
-
-/// Waits until a replica has been promoted, and returns it. The Sentinels announce that about a second later.
-fn promoted<'a>(servers: &'a Sentinels, replicas: &[usize]) -> &'a Server {
-    let is_promoted =
-        |server: &&Server| server.command(&["INFO", "replication"]).text().contains("role:master");
-    eventually(CAP, || {
-        replicas.iter().map(|index| servers.server(*index)).find(is_promoted).ok_or("none yet")
-    })
+/// Waits until the only replica has been promoted, and returns it. The Sentinels announce that about a second later.
+fn promoted(servers: &Sentinels) -> &Server {
+    // The promotion closes all connections.
+    let role = || servers.server(1).admin().try_command(&["ROLE"]);
+    wait_until(|| role().is_ok_and(|role| role.list()[0].text() == "master"));
+    servers.server(1)
 }
 
 /// A client that may write, and has seen the replicas.
@@ -181,7 +176,7 @@ fn a_write_that_the_new_primary_lacks_is_sent_there() {
     let servers = Sentinels::with_replicas(3, 1);
     let client = warm_client(&servers.url());
     order_failover(&servers, 0);
-    let new = promoted(&servers, &[1]);
+    let new = promoted(&servers);
     side_by_side(&CALLS, |Call { name, make, stored }| {
         make(&client, 1).unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(stored(new), 2, "{name}");
@@ -193,7 +188,7 @@ fn a_write_that_the_new_primary_lacks_is_sent_there() {
 fn a_new_process_notices_a_failover_that_only_another_sentinel_knows_of() {
     let servers = Sentinels::with_replicas(3, 1);
     order_failover(&servers, 1);
-    let new = promoted(&servers, &[1]);
+    let new = promoted(&servers);
     wait_until(|| servers.server(0).command(&["INFO", "replication"]).text().contains("connected_slaves:0"));
 
     let client = client(&format!("redis-sentinel://{}/{MASTER}", servers.sentinel(0).address()));
@@ -220,7 +215,7 @@ fn a_planned_failover_fails_no_checkpoint_of_a_task() -> TaskResult {
     assert_eq!(results.recv_timeout(CAP)?, Ok(()));
 
     order_failover(&servers, 0);
-    promoted(&servers, &[1]);
+    promoted(&servers);
     go.send(())?;
     assert_eq!(results.recv_timeout(CAP)?, Ok(()));
     Ok(())

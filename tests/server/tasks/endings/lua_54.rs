@@ -60,7 +60,7 @@ fn assert_no_difference(server: &Server, scheme: &str) {
     tour::run(server, &format!("{scheme}://{}", proxy.address)).expect("the tour succeeds");
     assert_eq!(differences(server), [""; 0]);
     let features = [COALESCING | IDEMPOTENCY_KEY, UNIQUE | BATCH | BY_NAME].map(|left_out| ALL & !left_out);
-    run_all(server, scheme, port, cases(&features));
+    run_all(server, &format!("{scheme}://127.0.0.1:{port}"), cases(&features));
     assert_eq!(differences(server), [""; 0]);
 }
 

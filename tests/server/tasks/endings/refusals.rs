@@ -105,7 +105,7 @@ fn no_effect_is_lost_or_repeated_when_any_command_of_an_ending_script_is_refused
         case.features.retain(|features| features & COALESCING == 0);
     }
     cases.retain(|case| !case.features.is_empty());
-    run_all(&server, "redis", address.port(), cases);
+    run_all(&server, &format!("redis://{address}"), cases);
     replace_without_workers(&format!("redis://{address}?ephemeral=true")).expect("the server answers");
     retire_after_a_death(&server, &format!("redis://{address}?ephemeral=true")).expect("the server answers");
 

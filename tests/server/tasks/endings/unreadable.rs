@@ -323,11 +323,11 @@ fn cases_with_detours(turn: usize) -> Vec<Case> {
 #[test]
 fn on_a_server() {
     let server = Server::start();
-    run_all(&server, "redis", server.port(), cases_with_detours(0));
+    run_all(&server, &server.plain_url(), cases_with_detours(0));
 }
 
 #[test]
 fn on_a_cluster() {
     let [node] = nodes();
-    run_all(&node, "redis+cluster", node.port(), cases_with_detours(7));
+    run_all(&node, &node.plain_url().replace("redis:", "redis+cluster:"), cases_with_detours(7));
 }

@@ -25,6 +25,8 @@ const OFFER_EVERY: Duration = Duration::from_millis(100);
 pub(super) struct Group<'a> {
     pub(super) model: Model,
     server: &'a Server,
+    /// How instances and clients reach it.
+    url: &'a str,
     name: &'a str,
     client: Client,
     instances: HashMap<usize, Instance>,
@@ -36,11 +38,11 @@ pub(super) struct Group<'a> {
 }
 
 impl<'a> Group<'a> {
-    pub(super) fn new(server: &'a Server, name: &'a str) -> Self {
+    pub(super) fn new(server: &'a Server, url: &'a str, name: &'a str) -> Self {
         let (reporter, reports) = unbounded();
-        let client = connect(&server.url(), name);
+        let client = connect(url, name);
         let (model, instances, ids) = Default::default();
-        Self { model, server, name, client, instances, ids, batches: Vec::new(), reporter, reports }
+        Self { model, server, url, name, client, instances, ids, batches: Vec::new(), reporter, reports }
     }
 
     pub(super) fn perform(&mut self, operation: &Operation) {
@@ -137,7 +139,7 @@ impl<'a> Group<'a> {
             }
             Operation::Kill(instance) => {
                 self.instances.remove(&instance).expect("it runs").kill();
-                let lease = inspect(&RedisStore::open(&self.server.url())?, self.name)?.key;
+                let lease = inspect(&RedisStore::open(self.url)?, self.name)?.key;
                 // The queue with the instance's declarations comes first, while its record exists.
                 for queue in [TICKS].into_iter().chain(QUEUES) {
                     self.clock(queue).outlive(&host(instance), &lease);
@@ -199,7 +201,7 @@ impl<'a> Group<'a> {
     }
 
     fn start(&mut self, number: usize, version: Version) {
-        let instance = Instance::start(&self.server.url(), self.name, number, version, self.reporter.clone());
+        let instance = Instance::start(self.url, self.name, number, version, self.reporter.clone());
         self.instances.insert(number, instance);
         // The order of the declarations decides whose schedules win.
         eventually(CAP, || {
