@@ -24,11 +24,11 @@ use super::idempotency::Fingerprint;
 pub(crate) const FIELD: &str = "payload";
 /// The field that a periodic task has in addition: when it was due, in Unix ms.
 pub(crate) const DUE_FIELD: &str = "due";
-/// The field that a task has in addition if it has failed and is back in the stream, or was delayed. See [`Retried`].
+/// The field that a task has in addition if it has failed and is back in the stream, or has an id from elsewhere. See [`Retried`].
 pub(crate) const RETRY_FIELD: &str = "retry";
 
-/// The id and the earlier attempts of a task that was not dispatched with its entry, but has failed or was delayed:
-/// `<first id> <attempts> <group>`.
+/// The id and the earlier attempts of a task that was not dispatched with its entry, but has failed, was delayed or is a
+/// follow-up: `<first id> <attempts> <group>`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Retried<'a> {
     /// The id that the task got when it was added to the queue.
@@ -251,6 +251,10 @@ pub(crate) struct DelayedDraft {
 impl DelayedDraft {
     /// The length of the random part of an id.
     pub(crate) const RANDOM_CHARS: usize = 17;
+
+    pub(crate) fn is_coalescing(&self) -> bool {
+        self.before_time.starts_with('c')
+    }
 
     /// Its id, as the script writes it: a version 8 UUID that begins with the due time, so that the task can be found
     /// without a scan.

@@ -1,8 +1,10 @@
 //! The tasks that a queue keeps after they have finished. They are records as in `workflow/records.lua`, in keys of their own.
 //!
 //! A record is named after its task's id. It is `<state> <Unix ms> <attempts>`, then ` <ms since its start> <host>` if a run has
-//! ended the task, a newline, and the start of the task's message or of its member among the delayed tasks.
+//! ended the task, a newline, and the start of the task's message or of its member among the delayed tasks. An entry's
+//! field `enqueued` becomes the first one of that message.
 
+use std::borrow::Cow;
 use std::collections::HashMap;
 
 use redis::Value;
@@ -54,9 +56,13 @@ impl FinishedStore<'_> {
 }
 
 /// As much of an entry's message as a record has.
-pub(super) fn kept_message(entry: &Entry) -> &[u8] {
+pub(super) fn kept_message(entry: &Entry) -> Cow<'_, [u8]> {
     let message = entry.message().unwrap_or_default();
-    &message[..message.len().min(FINISHED_MESSAGE_BYTES)]
+    let message = &message[..message.len().min(FINISHED_MESSAGE_BYTES)];
+    match (entry.enqueued_ms(), message) {
+        (Some(ms), [b'{', rest @ ..]) => [format!(r#"{{"enqueued":{ms},"#).as_bytes(), rest].concat().into(),
+        _ => message.into(),
+    }
 }
 
 /// Reads a record, whose form the top of this file describes.
@@ -78,7 +84,8 @@ fn parse_record(id: &str, record: &str) -> Option<FinishedTask> {
         task: name.and_then(|name| serde_json::from_str(name.get()).ok()),
         payload: fields.get("payload").map(|payload| payload.get().to_owned()),
         attempts,
-        dispatched_at: dispatched_at(id),
+        dispatched_at: dispatched_at(id)
+            .or_else(|| from_unix_ms(fields.get("enqueued")?.get().parse().ok()?)),
         finished_at: from_unix_ms(finished_ms)?,
         started_at: run_ms.and_then(|run_ms| from_unix_ms(finished_ms.checked_sub(run_ms)?)),
         host,

@@ -2,6 +2,7 @@
 
 mod bulk;
 mod counting;
+mod follow_up_ids;
 mod interruptions;
 mod sharing;
 

@@ -4,8 +4,8 @@ use std::collections::HashSet;
 use std::thread;
 use std::time::Duration;
 
-use harness::{CAP, Server, eventually};
-use taskrunner::runner::{Client, Completion, Context, Task, TaskQuery, TaskResult, TaskRunner, TaskState};
+use harness::{CAP, Server};
+use taskrunner::runner::{Client, Completion, Context, Task, TaskResult, TaskRunner};
 
 use crate::connections::logins::set_user;
 
@@ -82,27 +82,6 @@ fn a_producer_that_has_the_stream_to_itself_needs_few_scripts_and_stays_behind_t
     }
     assert_eq!(admin.calls("xadd"), 500);
     assert!(admin.scripts() < 250);
-    Ok(())
-}
-
-#[test]
-#[ignore = "slow"]
-fn follow_ups_and_final_tasks_get_such_ids_too() -> TaskResult {
-    let server = Server::start();
-    let (client, next) = (connect(&server.url()), Task::<()>::new("next"));
-    let mut batch = client.batch(&next, &())?;
-    batch.seal()?;
-    Task::<()>::new("first").dispatch(&client, &())?;
-    let follow =
-        move |context: &Context, ()| context.then(&next, &()).and(context.then(next.clone().queue("b"), &()));
-    let _runner = TaskRunner::builder(server.url(), "shop").call_limit(CAP).task("first", follow).start()?;
-    for (queue, state, count) in [("queue", TaskState::Unhandled, 2), ("b", TaskState::Waiting, 1)] {
-        let tasks = eventually(CAP, || {
-            let tasks = client.inspector().list(queue, &TaskQuery::new(state)).expect("a page").tasks;
-            if tasks.len() == count { Ok(tasks) } else { Err(tasks) }
-        });
-        assert!(tasks.iter().all(|task| parts(&task.id).1 >= 1_000_000_000), "{tasks:?}");
-    }
     Ok(())
 }
 

@@ -84,7 +84,7 @@ local function swap_in_line(swap, id, fields, now, writes)
   set_quiet_time(lane, now)
 
   push_pair(writes.lanes, swap.name, encode_lane(lane, now))
-  push_pair(writes.tasks, id, encode_new_held_back(stored_fields(id, fields), swap.name))
+  push_pair(writes.tasks, id, encode_new_held_back(false, stored_fields(id, fields), swap.name))
   writes.replaced[#writes.replaced + 1] = old_id
 end
 

@@ -1,4 +1,5 @@
 -- Adds tasks to a sorted set of delayed tasks. A task's id is a UUID that starts with its due time, so the id implies its score.
+-- Only a follow-up brings a whole id, which must not depend on the time.
 --#include "../../../lua/time.lua"
 --#include "../includes/messages.lua"
 
@@ -22,14 +23,15 @@ local function with_dispatch_time(text, now)
 end
 
 -- Adds a delayed task, and returns its score and its id. `now` and `due` are in Unix µs. The task's JSON comes in two parts:
--- `before_time` runs from the id's fourth group up to the value of the field `time`, and `after_time` follows that value.
+-- `before_time` runs from the id's fourth group, or its start, up to the value of the field `time`, and `after_time` follows that value.
 local function add_delayed(set, now, due, before_time, after_time)
   local micros = math.fmod(due, 1000000)
   local seconds = (due - micros) / 1000000
   local score = string.format('%.0f.%06d', seconds, micros)
   local seconds_rounded_up = seconds + math.min(micros, 1)
 
-  local from_id = id_start_at(due) .. with_dispatch_time(before_time, now)
+  local has_whole_id = string.sub(before_time, 9, 9) == '-'
+  local from_id = has_whole_id and before_time or id_start_at(due) .. with_dispatch_time(before_time, now)
   local member, id = pack_delayed(from_id, digits(seconds_rounded_up), after_time)
   redis.call('ZADD', set, score, member)
   return score, id

@@ -11,6 +11,8 @@
 local function message_of(task)
   if task.message then return task.message end
   local message = task.fields and value_of(task.fields, 'payload')
+  local enqueued = message and string.match(value_of(task.fields, 'enqueued') or '', '^%d+$')
+  if enqueued then return '{"enqueued":' .. enqueued .. ',' .. string.sub(message, 2, FINISHED_MESSAGE_BYTES) end
   return message or task.member or cjson.encode({task = task.name})
 end
 

@@ -1,6 +1,6 @@
 -- An entry's field `retry`, with which a task keeps its id in a new entry. It is the last field, and its value is
 -- `<task id> <attempts> <group>`. The attempts are those before this entry. The group is the one that has retried the task, and
--- is empty for a task that was only delayed, or held back by a limit. `fields` is an entry's list of names and values in turn.
+-- is empty for a task that has not run yet. `fields` is an entry's list of names and values in turn.
 -- Other files may name the field, but only this one builds or parses its value.
 
 local function pack_retry_field(id, attempts, group) return id .. ' ' .. attempts .. ' ' .. group end

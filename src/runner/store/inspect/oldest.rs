@@ -33,8 +33,9 @@ impl InspectionStore<'_> {
     /// Adds the oldest task of each name that could not start, and as an example one retry of each name whose handler keeps
     /// failing. It reads at most [`MAX_STEPS`] steps of the retries.
     pub(super) fn add_failing(&mut self, details: &mut QueueDetails) -> Result<(), Error> {
-        // The next cursor, and for each task its name, its id, its error, and whether its handler has started.
-        type StepReply = (Option<Vec<u8>>, Vec<(Vec<u8>, Vec<u8>, Vec<u8>, bool)>);
+        // The next cursor, and for each task its name, its id, its error, whether its handler has started, and the
+        // Unix ms of its dispatch or 0.
+        type StepReply = (Option<Vec<u8>>, Vec<(Vec<u8>, Vec<u8>, Vec<u8>, bool, String)>);
         let key = self.session.keys.retries();
         let mut cursor = Vec::new();
         for _ in 0..MAX_STEPS {
@@ -50,11 +51,12 @@ impl InspectionStore<'_> {
                 .query(&key, eval.arg(serde_json::json!(wanted).to_string()))
                 .map_err(|error| Error::call(format!("read the failing tasks in {key:?}"), error))?;
 
-            for (task, id, error, has_started) in rows {
+            for (task, id, error, has_started, since_ms) in rows {
                 let id = lossy(&id);
                 let error = lossy(&error);
                 let reason = if has_started { WaitReason::Backoff } else { WaitReason::of_refusal(&error) };
-                details.add_wait(Wait { task: lossy(&task), since: dispatched_at(&id), id, reason, error });
+                let since = since_ms.parse().ok().filter(|ms| *ms > 0).and_then(from_unix_ms);
+                details.add_wait(Wait { task: lossy(&task), since, id, reason, error });
             }
             let Some(next_cursor) = next_cursor else { break };
             cursor = next_cursor;

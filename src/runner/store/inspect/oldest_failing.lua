@@ -3,8 +3,9 @@
 -- KEYS: retries.
 -- ARGV: cursor (empty at first), most tasks, how the error of an unreadable payload begins, what follows the name of an attempt
 -- that could not start, and the wanted names as a JSON list.
--- Returns the next cursor (nil at the end); and for each task that is kept, its name, its id, its error, and whether it has
--- started (1 or 0).
+-- Returns the next cursor (nil at the end); and for each task that is kept, its name, its id, its error, whether it has
+-- started (1 or 0), and when it was dispatched in Unix ms (0 if that is unknown).
+--#include "../../../lua/time.lua"
 --#include "../includes/ids.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/messages.lua"
@@ -48,8 +49,8 @@ local function keep_if_oldest(member)
   local kind = started_flag .. name
   local at = positions[kind] or #rows + 1
   positions[kind] = at
-  local kept_id = rows[at] and rows[at][2]
-  if not kept_id or time_in_id(id) < time_in_id(kept_id) then rows[at] = {name, id, why, started_flag} end
+  local since = tonumber(value_of(fields, 'enqueued') or '') or time_in_id(id)
+  if not rows[at] or since < tonumber(rows[at][5]) then rows[at] = {name, id, why, started_flag, digits(since)} end
 end
 
 local next_cursor = walk_set(retries, cursor, limit, function(member)

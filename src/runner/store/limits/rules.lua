@@ -5,6 +5,7 @@
 -- then it is *held back* in a lane's *line*. A *lane list* is a text with a task's lanes and their limits.
 --#include "../includes/access.lua"
 --#include "../includes/append.lua"
+--#include "../includes/retry_field.lua"
 --#include "commit.lua"
 --#include "declarations.lua"
 --#include "lane_list.lua"
@@ -99,11 +100,13 @@ local function open_limits(queue)
   function limits.admit(task) table.insert(limits.admitted, task) end
 
   -- Creates a dispatched task. It is held back, without a permit or a place in a line. Its message is its first field.
-  -- `id` is optional.
+  -- `id` is optional, and gives its place. It is also its id, unless it brings one that no other task here has.
   function limits.create(fields, lane_list, id)
     id = id or reserve_id()
-    local task = limits.new_task(id, id)
-    limits.hold_back(task, stored_fields(id, fields))
+    local own_id = read_retry_field(fields)
+    if own_id then remove_retry_field(fields) end
+    local task = limits.new_task(own_id and not limits.task(own_id) and own_id or id, id)
+    limits.hold_back(task, stored_fields(task.id, fields))
     permits.set_lanes(task, limits.declare_all(lane_list, 'producer'))
     return task
   end

@@ -112,8 +112,9 @@ end
 -- The record of a new task that has the permit of its only lane.
 local function encode_new_admitted(lane) return cmsgpack.pack(false, false, 1, nil, nil, nil, nil, lane) end
 
--- The record of a new task that is held back, and has no permit and no neighbour. The last arguments are its lanes.
-local function encode_new_held_back(fields, ...) return cmsgpack.pack(false, false, 0, nil, nil, nil, fields, ...) end
+-- The record of a new task that is held back, and has no permit and no neighbour. `entry` is false if that is its id.
+-- The last arguments are its lanes.
+local function encode_new_held_back(entry, fields, ...) return cmsgpack.pack(entry, entry, 0, nil, nil, nil, fields, ...) end
 
 -- Returns a record's `fields`, whether it has several lanes, and its `after`. Nil for a missing record.
 local function read_waiting_task(stored)

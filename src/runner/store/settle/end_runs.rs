@@ -17,7 +17,7 @@ use super::command::eval_ending;
 use crate::base::{Instant, millis};
 use crate::lua::constants::VALUES_PER_TASK;
 use crate::redis::CallError;
-use crate::runner::model::{Effects, Ending, Entry, FollowUp, UniqueLock};
+use crate::runner::model::{DelayedDraft, Effects, Ending, Entry, FollowUp, FollowUpIds, UniqueLock};
 use crate::runner::store::delayed::micros_of;
 use crate::runner::store::finished::kept_message;
 use crate::runner::store::keys::unique_lock;
@@ -210,7 +210,8 @@ impl EndRequest<'_> {
         values.list(if has_follow_ups { 4 } else { 3 });
         values.text(ending.as_str()).text(tag.to_string()).text(result);
         if has_follow_ups {
-            pack_follow_ups(&effects.follow_ups, &store.name, values);
+            let mut ids = FollowUpIds::of(&store.keys.group, &store.name, entry.task_id());
+            pack_follow_ups(&effects.follow_ups, &store.name, &mut ids, values);
         }
     }
 
@@ -245,30 +246,36 @@ fn needs_message(store: &QueueStore, ending: Ending) -> bool {
 }
 
 /// Writes the follow-ups of a task in this queue as a list: their number, and then their parts.
-fn pack_follow_ups(follow_ups: &[FollowUp], queue: &str, values: &mut Packer) {
+fn pack_follow_ups(follow_ups: &[FollowUp], queue: &str, ids: &mut FollowUpIds, values: &mut Packer) {
     let parts = follow_ups.chunks(FOLLOW_UPS_PER_PART);
     values.list(1 + parts.len()).number(follow_ups.len() as u32);
 
     // A single part is written in place. Several are each packed into a string.
     if parts.len() == 1 {
-        return pack_part(follow_ups, queue, values);
+        return pack_part(follow_ups, queue, ids, values);
     }
     for part in parts {
         let mut packed = Packer::default();
-        pack_part(part, queue, &mut packed);
+        pack_part(part, queue, ids, &mut packed);
         values.text(packed.0);
     }
 }
 
 /// Writes follow-ups as one list. A delayed one is its delay in µs, and its message in two halves, between which the
 /// script puts the due time.
-fn pack_part(follow_ups: &[FollowUp], queue: &str, packer: &mut Packer) {
+fn pack_part(follow_ups: &[FollowUp], queue: &str, ids: &mut FollowUpIds, packer: &mut Packer) {
     packer.list(follow_ups.len());
     for follow_up in follow_ups {
+        let id = ids.next(follow_up);
         match follow_up {
-            FollowUp::Now(task) => task.pack_follow_up(queue, packer),
+            FollowUp::Now(task) => task.pack_follow_up(id.as_deref(), queue, packer),
             FollowUp::After(delay, draft) => {
-                packer.texts(&[&micros_of(*delay), &draft.before_time, &draft.after_time]);
+                let with_id = id.map(|id| id + &draft.before_time[DelayedDraft::RANDOM_CHARS..]);
+                packer.texts(&[
+                    &micros_of(*delay),
+                    with_id.as_ref().unwrap_or(&draft.before_time),
+                    &draft.after_time,
+                ]);
             }
         }
     }

@@ -7,8 +7,17 @@
 --#include "../../../lua/time.lua"
 --#include "../includes/cancellations.lua"
 --#include "../includes/lists.lua"
+--#include "../includes/retry_field.lua"
+--#include "../limits/lane_list.lua"
 --#include "enqueue.lua"
 --#include "records.lua"
+
+-- A version 5 UUID that follows from the batch's id, so that it is the same if a failover lets the batch finish again.
+local function final_task_id(batch_id)
+  local four = '(%x%x%x%x)'
+  local a, b, c, d, e, f = string.match(redis.sha1hex(batch_id), '^' .. four .. four .. four .. '(%x%x%x)(%x%x%x)(%x+)')
+  return string.format('%s%s-%s-5%s-8%s-%s', a, b, c, d, e, string.sub(f, 1, 12))
+end
 
 -- Returns the functions that read and change a queue's batches. A script that changes any must call `commit` afterwards.
 local function open_batches(queue, records, outbox)
@@ -49,6 +58,10 @@ local function open_batches(queue, records, outbox)
     local task = cmsgpack.unpack(packed)
     table.insert(task, #task, 'finished_batch')
     table.insert(task, #task, cjson.encode(batch))
+    -- A coalescing task's id has to tell when it was added.
+    local lane_list = table.remove(task)
+    if not coalescing_rule(lane_list) then add_retry_field(task, first_retry_field(final_task_id(id))) end
+    table.insert(task, lane_list)
     batch.final_task_id = enqueue(queue, task)
     -- A task with limits is only in memory so far. It must be stored before the batch is stored as finished.
     save_enqueued(queue)

@@ -88,7 +88,7 @@ end
 -- Ends a duplicate or cancelled task without enqueuing it. It counts as cancelled. A lock is released only if it has this
 -- task's value, so a duplicate does not release the other task's lock.
 local function drop_task(task)
-  -- Only a task that was delayed has an id already.
+  -- A coalescing task has no id yet.
   local id = id_in_retry_field(value_of(task, 'retry'))
   endings.add({id = id, fields = task})
 end
@@ -156,6 +156,7 @@ for i, packed in ipairs(messages) do
   end
 end
 endings.commit()
+index_enqueued(queue)
 
 -- The record's expiry is renewed even if no message was new, so that it lasts for as long as the source keeps trying.
 workflow.records.put(receipt, 7 * DAY, last_applied)

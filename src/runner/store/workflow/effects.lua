@@ -168,6 +168,7 @@ local function open_workflow(queue)
       write_counts(reserved_numbers)
     end
     batches.commit()
+    index_enqueued(queue)
 
     for _, task in ipairs(ended_elsewhere) do outbox.send_ending(task.queue, task.ending) end
     if #results > 0 then records.put_all(result_lifetimes, results) end

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use crate::base::millis;
-use crate::runner::model::{PreparedTask, UniqueLock};
+use crate::runner::model::{PreparedTask, RETRY_FIELD, Retried, UniqueLock};
 use crate::runner::store::pack::Packer;
 
 /// A follow-up, or a member of a batch, that a script is to enqueue.
@@ -40,13 +40,13 @@ impl PreparedTask {
         [self.fields(), vec![self.lanes.as_str()]].concat()
     }
 
-    /// Writes a follow-up of a task in queue `from`.
-    pub(crate) fn pack_follow_up(&self, from: &str, packer: &mut Packer) {
-        let task = EnqueuedTask {
-            fields_and_lanes: self.fields_and_lanes(),
-            queue: &self.queue,
-            lock: self.lock.as_ref(),
-        };
+    /// Writes a follow-up of a task in queue `from`. Without an id, it gets that of its entry.
+    pub(crate) fn pack_follow_up(&self, id: Option<&str>, from: &str, packer: &mut Packer) {
+        let retry = id.map(|first_id| Retried { first_id, attempts: 0, group: "" }.to_field());
+        let mut fields_and_lanes = self.fields();
+        fields_and_lanes.extend(retry.iter().flat_map(|retry| [RETRY_FIELD, retry]));
+        fields_and_lanes.push(self.lanes.as_str());
+        let task = EnqueuedTask { fields_and_lanes, queue: &self.queue, lock: self.lock.as_ref() };
         task.pack(from, packer);
     }
 }

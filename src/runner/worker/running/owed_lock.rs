@@ -11,7 +11,7 @@ use sha1::{Digest, Sha1};
 use super::admission::{failure_to_start, hand_back_unchecked};
 use super::check::Verdict;
 use super::held_task::HeldTask;
-use crate::base::random;
+use crate::base::{from_unix_ms, random};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     AnyTask, Counts, FailureKind, NextInstance, TaskMessage, UniqueLock, dispatched_at,
@@ -64,7 +64,9 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
         Ok(Some(lock)) => put_back(task, Duration::ZERO, "", Some(with_lock(declared, message, &lock))),
         Ok(None) if owed_value.is_none() && task.stores_retry() => {
             // The pause grows with the task's age and is random, so that a long line of them leaves room for other work.
-            let age = dispatched_at(task.entry().task_id()).and_then(|time| time.elapsed().ok());
+            let since =
+                dispatched_at(task.entry().task_id()).or_else(|| from_unix_ms(task.entry().enqueued_ms()?));
+            let age = since.and_then(|time| time.elapsed().ok());
             let pause = (age.unwrap_or_default() / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             let pause = pause.mul_f64(0.5 + random::<f64>() / 2.0);
             put_back(task, pause, "it waits for another task with its unique key", None);
