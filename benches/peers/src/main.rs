@@ -2,7 +2,7 @@
 //!
 //! `cargo run --release --manifest-path benches/peers/Cargo.toml` prints the comparison tables of
 //! benches/README.md and src/guide/performance.md.
-//! The goals are in `goals.rs`, `work.rs`, `short.rs` and `rate_limit.rs`. `-- --quick` runs one
+//! The goals are in `goals.rs`, `work.rs`, `short.rs`, `producers.rs` and `rate_limit.rs`. `-- --quick` runs one
 //! tiny round. `REDIS_SERVER` must name Redis 8.6 or later, which ChasquiMQ needs.
 //!
 //! `ROUNDS` sets the number of rounds, for a result that five do not settle.
@@ -14,6 +14,7 @@ mod empty;
 mod filter;
 mod goals;
 mod link;
+mod producers;
 mod queues;
 mod rate_limit;
 mod short;
@@ -46,6 +47,7 @@ fn main() -> Result<ExitCode> {
         Section { rows: work::scenarios(), measure: work::measure },
         Section { rows: trickles::scenarios(), measure: trickles::measure },
         Section { rows: short::scenarios(), measure: short::measure },
+        Section { rows: producers::scenarios(), measure: producers::measure },
         Section { rows: rate_limit::scenarios(), measure: rate_limit::measure },
     ];
     let rows = sections.iter().flat_map(|section| &section.rows);

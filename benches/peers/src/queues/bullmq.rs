@@ -1,7 +1,7 @@
 //! BullMQ for Rust, with its defaults, except that it deletes completed jobs as the other queues do.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bullmq::options::RedisConnectionOptions;
@@ -13,7 +13,7 @@ use tokio::runtime::Runtime;
 use harness::Admin;
 use peers::ledger::Ledger;
 
-use super::{Payload, Producer, Queue, StopWorkers, TASK, producer_runtime};
+use super::{Payload, Producer, Queue, StopWorkers, TASK, dispatch_in_futures, producer_runtime};
 
 pub struct BullMq;
 
@@ -94,5 +94,10 @@ impl Producer for Client {
     fn dispatch_after(&self, payload: Payload, delay: Duration) -> Result<()> {
         self.runtime.block_on(self.queue.add(TASK, payload).delay(delay).into_future())?;
         Ok(())
+    }
+
+    fn dispatch_concurrently(&self, producers: usize, end: Instant) -> Result<usize> {
+        let dispatch = async |payload: Payload| Ok(self.queue.add(TASK, payload).await.map(drop)?);
+        self.runtime.block_on(dispatch_in_futures(producers, end, dispatch))
     }
 }

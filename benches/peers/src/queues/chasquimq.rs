@@ -1,7 +1,7 @@
 //! ChasquiMQ, with the settings of its own benchmarks. It writes no event stream, since taskrunner has none either.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use chasquimq::{Consumer, ConsumerConfig, Job, ProducerConfig};
@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 use harness::Admin;
 use peers::ledger::Ledger;
 
-use super::{Payload, Producer, Queue, StopWorkers, producer_runtime};
+use super::{Payload, Producer, Queue, StopWorkers, dispatch_in_futures, producer_runtime};
 
 pub struct ChasquiMq;
 
@@ -81,5 +81,10 @@ impl Producer for Client {
     fn dispatch_after(&self, payload: Payload, delay: Duration) -> Result<()> {
         self.runtime.block_on(self.producer.add_in(delay, payload))?;
         Ok(())
+    }
+
+    fn dispatch_concurrently(&self, producers: usize, end: Instant) -> Result<usize> {
+        let dispatch = async |payload| Ok(self.producer.add(payload).await.map(drop)?);
+        self.runtime.block_on(dispatch_in_futures(producers, end, dispatch))
     }
 }

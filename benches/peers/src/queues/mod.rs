@@ -6,9 +6,10 @@ mod taskrunner;
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use futures::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::{Builder, Runtime};
 use harness::Admin;
@@ -54,6 +55,30 @@ pub trait Producer {
     fn dispatch(&self, payload: Payload) -> Result<()>;
     fn dispatch_many(&self, payloads: Vec<Payload>) -> Result<()>;
     fn dispatch_after(&self, payload: Payload, delay: Duration) -> Result<()>;
+    /// Lets this many threads or futures dispatch one small task after another until `end`. Returns the number of tasks.
+    fn dispatch_concurrently(&self, producers: usize, end: Instant) -> Result<usize>;
+}
+
+/// The payloads of one such producer.
+fn payloads_until(end: Instant) -> impl Iterator<Item = Payload> {
+    (0..).take_while(move |_| Instant::now() < end).map(|id| Payload { id, padding: String::new() })
+}
+
+/// [`Producer::dispatch_concurrently`] for an async client.
+async fn dispatch_in_futures(
+    producers: usize,
+    end: Instant,
+    dispatch: impl AsyncFn(Payload) -> Result<()>,
+) -> Result<usize> {
+    let produce = async |_| -> Result<usize> {
+        let mut count = 0;
+        for payload in payloads_until(end) {
+            dispatch(payload).await?;
+            count += 1;
+        }
+        Ok(count)
+    };
+    Ok(try_join_all((0..producers).map(&produce)).await?.into_iter().sum())
 }
 
 /// Runs an async producer's I/O on the calling thread, so that it does not pay for two thread switches per call.

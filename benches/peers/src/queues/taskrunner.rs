@@ -2,14 +2,15 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use taskrunner::runner::{self, Client, Context, TaskRunner};
 use harness::Admin;
 use peers::ledger::Ledger;
 
-use super::{Payload, Producer, Queue, StopWorkers, TASK};
+use super::{Payload, Producer, Queue, StopWorkers, TASK, payloads_until};
 
 const GROUP: &str = "peers";
 
@@ -72,5 +73,13 @@ impl Producer for Client {
     fn dispatch_after(&self, payload: Payload, delay: Duration) -> Result<()> {
         Client::dispatch_after(self, TASK, &payload, delay)?;
         Ok(())
+    }
+
+    fn dispatch_concurrently(&self, producers: usize, end: Instant) -> Result<usize> {
+        let produce = || payloads_until(end).map(|payload| Producer::dispatch(self, payload).map(|()| 1)).sum();
+        thread::scope(|scope| {
+            let threads = Vec::from_iter((0..producers).map(|_| scope.spawn(produce)));
+            threads.into_iter().map(|thread| -> Result<usize> { thread.join().expect("no panic") }).sum()
+        })
     }
 }
