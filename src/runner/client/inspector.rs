@@ -89,7 +89,7 @@ impl Inspector {
     /// - **A task that was requeued, retried or made a dead letter in an older format:** the lookup makes the same scans.
     /// - **A failing task with a backoff under a second:** the lookup scans the failing tasks that are about to be due. The
     ///   first such lookup also scans up to 100,000 stream entries.
-    /// - **A delayed task from another language, or in an older format:** the lookup scans the delayed tasks.
+    /// - **A delayed follow-up, or a delayed task from another language or in an older format:** the lookup scans the delayed tasks.
     ///
     /// A delayed task that was postponed because of its size is found only if it is among the next 500 that are due.
     ///

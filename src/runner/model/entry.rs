@@ -9,7 +9,7 @@
 //! - `headers` is a JSON object of strings. The header with the empty name is reserved, and comes first. Its value is
 //!   `<ms to keep the result>`, followed by a space and `<batch id>` for a batch's member.
 //! - `finished_batch` is the record of a final task's batch.
-//! - `enqueued` is when a follow-up or a final task was enqueued, in Unix ms, since its id has no time.
+//! - `enqueued` is when a follow-up or a final task was enqueued, in Unix ms, if its id has no time.
 //! - `due` is a periodic task's scheduled time.
 //! - `permit` shows that a task's limits have admitted it. It is valid only if its first line is the entry's own id. A line
 //!   `<numbers> <lane>` follows for each limit; see `store/limits.rs`.

@@ -15,7 +15,7 @@ pub struct FinishedTask {
     pub payload: Option<String>,
     /// How many attempts it has had.
     pub attempts: u32,
-    /// When it was dispatched. `None` for a delayed task.
+    /// When it was dispatched, or for a follow-up when it was enqueued. `None` for any other delayed task.
     pub dispatched_at: Option<SystemTime>,
     /// When the run that ended it began, if one did.
     pub started_at: Option<SystemTime>,

@@ -7,7 +7,7 @@ use sha1::{Digest, Sha1};
 use super::message::{DelayedDraft, TaskMessage};
 use super::workflow::FollowUp;
 
-/// Gives out the ids for one run. Each is a version 5 UUID.
+/// Gives out the ids for one run: `then-` or, with a delay, `then-after-`, and 24 hex digits. A final task has `then-` too.
 pub(crate) struct FollowUpIds {
     parent: Sha1,
     /// How many follow-ups with each name and payload there have been.
@@ -38,7 +38,13 @@ impl FollowUpIds {
         let count = self.counts.entry(content.clone().finalize().into()).or_default();
         *count += 1;
         let digest: [u8; 20] = content.chain_update(count.to_be_bytes()).finalize().into();
-        Some(uuid::Builder::from_sha1_bytes(*digest.first_chunk()?).into_uuid().to_string())
+        let prefix = if matches!(follow_up, FollowUp::After(..)) { "then-after-" } else { "then-" };
+        Some(format!("{prefix}{:024x}", u128::from_be_bytes(*digest.first_chunk()?) >> 32))
+    }
+
+    /// Whether this id is that of a follow-up or a final task that has had no delay.
+    pub(crate) fn is_immediate(id: &str) -> bool {
+        id.starts_with("then-") && !id.starts_with("then-after-")
     }
 }
 

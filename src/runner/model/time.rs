@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::base::{from_unix_ms, from_unix_us};
 
-/// When the task with this id was dispatched. `None` for a UUID, which a delayed task or a follow-up has.
+/// When the task with this id was dispatched. `None` for a delayed task or a follow-up, whose ids do not tell that.
 pub(crate) fn dispatched_at(id: &str) -> Option<SystemTime> {
     let (ms, number) = id.split_once('-')?;
     from_unix_ms(number.parse::<u64>().and(ms.parse()).ok()?)

@@ -2,6 +2,7 @@
 -- Only a follow-up brings a whole id, which must not depend on the time.
 --#include "../../../lua/time.lua"
 --#include "../includes/messages.lua"
+--#include "../includes/retry_field.lua"
 
 -- The first three groups of the UUID for a task that is `due` at a time in Unix µs: 12 hex digits of Unix ms, the UUID version
 -- 8, and 3 hex digits of the remaining µs.
@@ -30,8 +31,7 @@ local function add_delayed(set, now, due, before_time, after_time)
   local score = string.format('%.0f.%06d', seconds, micros)
   local seconds_rounded_up = seconds + math.min(micros, 1)
 
-  local has_whole_id = string.sub(before_time, 9, 9) == '-'
-  local from_id = has_whole_id and before_time or id_start_at(due) .. with_dispatch_time(before_time, now)
+  local from_id = is_derived_id(before_time) and before_time or id_start_at(due) .. with_dispatch_time(before_time, now)
   local member, id = pack_delayed(from_id, digits(seconds_rounded_up), after_time)
   redis.call('ZADD', set, score, member)
   return score, id

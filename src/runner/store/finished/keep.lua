@@ -7,13 +7,13 @@
 --#include "../workflow/records.lua"
 
 -- The JSON that describes a task. Callers know different parts of it, so this takes the best that is there: the message that was
--- given, the message in its stream entry, its member of the delayed set, or only its name.
+-- given, the message in its stream entry, its member of the delayed set, or only its name. A long one is cut.
 local function message_of(task)
   if task.message then return task.message end
   local message = task.fields and value_of(task.fields, 'payload')
   local enqueued = message and string.match(value_of(task.fields, 'enqueued') or '', '^%d+$')
   if enqueued then return '{"enqueued":' .. enqueued .. ',' .. string.sub(message, 2, FINISHED_MESSAGE_BYTES) end
-  return message or task.member or cjson.encode({task = task.name})
+  return string.sub(message or task.member or cjson.encode({task = task.name}), 1, FINISHED_MESSAGE_BYTES)
 end
 
 -- Returns a table whose `add` collects finished tasks, and whose `commit` stores them.
@@ -40,10 +40,8 @@ local function open_finished(queue)
       local retry = task.fields and value_of(task.fields, 'retry')
       run = attempts_in_retry_field(retry)
     end
-    local message = string.sub(message_of(task), 1, FINISHED_MESSAGE_BYTES)
-
     push_pair(expiries, kept_ms, task.id)
-    push_pair(values, task.id, outcome .. ' ' .. now .. ' ' .. run .. '\n' .. message)
+    push_pair(values, task.id, outcome .. ' ' .. now .. ' ' .. run .. '\n' .. message_of(task))
   end
 
   -- Enforces `most_kept`. Deletes up to `count` records that would outlast the current retention, and then up to `count` of

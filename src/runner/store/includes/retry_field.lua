@@ -20,6 +20,9 @@ end
 -- The task's id in a value. Nil if the value is nil or empty.
 local function id_in_retry_field(value) return string.match(value or '', '^%S+') end
 
+-- Whether an id follows from that of a parent or a batch; see model/follow_up_ids.rs. It has no time, and a repeat has it too.
+local function is_derived_id(id) return string.sub(id, 1, 5) == 'then-' end
+
 -- The attempts in a value, as text. '0' if the value is missing or invalid.
 local function attempts_in_retry_field(value) return string.match(value or '', '^%S+ (%d+)') or '0' end
 

@@ -4,7 +4,7 @@ use super::queue::InspectedQueue;
 use super::row::ReadStep;
 use crate::base::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::{TaskLookup, TaskState};
+use crate::runner::model::{FollowUpIds, TaskLookup, TaskState};
 use crate::runner::store::reply::parse_id;
 use crate::runner::store::{Script, Session, script};
 
@@ -118,8 +118,8 @@ pub(in crate::runner::store) fn score_in_id(id: &str) -> Option<String> {
 fn delayed_score(id: &str) -> String {
     match score_in_id(id) {
         Some(score) => score,
-        // A stream id means that the task was dispatched without a delay. Any fixed score spares the scan of the whole set.
-        None if parse_id(id).is_some() => "0".to_owned(),
+        // These ids mean that the task has had no delay. Any fixed score spares the scan of the whole set.
+        None if parse_id(id).is_some() || FollowUpIds::is_immediate(id) => "0".to_owned(),
         None => "any".to_owned(),
     }
 }

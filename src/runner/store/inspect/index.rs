@@ -1,7 +1,7 @@
 //! The indexes with which a task is found by its id.
 //!
-//! A plain task needs none, since its id is that of its entry, and a delayed task's id contains its score. For the other
-//! tasks there are three sorted sets. A search checks what they say, so a stale member does no harm.
+//! A plain task needs none, since its id is that of its entry, and a delayed task's id contains its score, unless it is a
+//! follow-up. For the other tasks there are three sorted sets. A search checks what they say, so a stale member does no harm.
 //!
 //! - The **stream** and the **dead letters** each have one with the members `<task id> <entry id>`, in lexical order. A
 //!   short stream is not indexed, and Go indexes nothing. So a search that finds no member scans the stream,

@@ -11,6 +11,7 @@
 --#include "../includes/access.lua"
 --#include "../includes/lists.lua"
 --#include "../includes/queue.lua"
+--#include "../includes/retry_field.lua"
 --#include "../settle/end.lua"
 --#include "awaited.lua"
 --#include "fetched.lua"
@@ -119,11 +120,18 @@ local function finish(task, may_run, commit)
   return {'gone', limits.next_timer(), 0}
 end
 
+-- The place in the order of a follow-up that was added without knowing that it coalesces. Nil for any other task.
+local function order_of_enqueued(id)
+  local entry = is_derived_id(id) and redis.call('XRANGE', queue.stream, request.entry, request.entry)[1]
+  local enqueued_ms = entry and tonumber(value_of(entry[2], 'enqueued') or '')
+  return enqueued_ms and id_after(enqueued_ms * 1000)
+end
+
 -- Decides for a coalescing task that is new to its key. It may end older tasks, or be outdated itself.
 local function enter_key(task)
   local endings = open_endings(queue)
   -- A requeued task must not count as new just because its entry is.
-  if request.has_come_back then task.order = fallback_order(task.id) end
+  if request.has_come_back then task.order = order_of_enqueued(task.id) or fallback_order(task.id) end
   local batch = request.batch ~= '' and request.batch
   local outcome = open_coalescing(queue, endings).enter(task, batch)
   if outcome == 'outdated' then return {'replaced', false, 0} end

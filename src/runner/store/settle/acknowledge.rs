@@ -113,8 +113,8 @@ impl EndingStore<'_> {
     }
 }
 
-/// The command that removes these tasks from the stream's index, if any is in it. Only a task that was delayed or
-/// retried is, since its entry has another id than the task. If the command fails, the leader sweeps the index.
+/// The command that removes these tasks from the stream's index, if any is in it. Only a follow-up or a task that was
+/// delayed or retried is, since its entry has another id than the task. If the command fails, the leader sweeps the index.
 fn unindex_command<'a>(keys: &QueueKeys, ended: impl Iterator<Item = &'a Entry>) -> Option<Cmd> {
     let members =
         Vec::from_iter(ended.filter_map(|entry| Some(index_member(entry.retried()?.first_id, &entry.id))));

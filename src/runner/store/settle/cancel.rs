@@ -11,7 +11,7 @@ use super::command::{eval_ending, is_awaited};
 use crate::base::log;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{Cancellation, DelayedMessage, Tag, queue_of_batch};
+use crate::runner::model::{Cancellation, DelayedMessage, FollowUpIds, Tag, queue_of_batch};
 use crate::runner::store::delayed::sets::is_for_other_queue;
 use crate::runner::store::inspect::find::score_in_id;
 use crate::runner::store::reply::{bytes, decode, malformed, parse_id};
@@ -155,7 +155,7 @@ impl CancellationStore<'_> {
     fn find_and_cancel(&mut self, id: &str) -> Result<Cancellation, CallError> {
         // The delayed sets come first, so that a task which moves from there to the queue meanwhile is not missed.
         // A delayed task's id never has the form of a stream id.
-        let may_be_delayed = parse_id(id).is_none();
+        let may_be_delayed = parse_id(id).is_none() && !FollowUpIds::is_immediate(id);
         if may_be_delayed {
             let mut removed = BTreeSet::new();
             unless_refused(self.remove_without_search(&[id], Removal::InTurn, &mut removed))?;

@@ -12,12 +12,8 @@
 --#include "enqueue.lua"
 --#include "records.lua"
 
--- A version 5 UUID that follows from the batch's id, so that it is the same if a failover lets the batch finish again.
-local function final_task_id(batch_id)
-  local four = '(%x%x%x%x)'
-  local a, b, c, d, e, f = string.match(redis.sha1hex(batch_id), '^' .. four .. four .. four .. '(%x%x%x)(%x%x%x)(%x+)')
-  return string.format('%s%s-%s-5%s-8%s-%s', a, b, c, d, e, string.sub(f, 1, 12))
-end
+-- It follows from the batch's id, so that it is the same if a failover lets the batch finish again.
+local function final_task_id(batch_id) return 'then-' .. string.sub(redis.sha1hex(batch_id), 1, 24) end
 
 -- Returns the functions that read and change a queue's batches. A script that changes any must call `commit` afterwards.
 local function open_batches(queue, records, outbox)

@@ -87,9 +87,11 @@ end
 
 -- Ends a duplicate or cancelled task without enqueuing it. It counts as cancelled. A lock is released only if it has this
 -- task's value, so a duplicate does not release the other task's lock.
-local function drop_task(task)
+local function drop_task(task, is_duplicate)
   -- A coalescing task has no id yet.
   local id = id_in_retry_field(value_of(task, 'retry'))
+  -- A follow-up may be the repeat of the lock's holder, whose result and permits must stay.
+  if id and is_duplicate and is_derived_id(id) then id = nil end
   endings.add({id = id, fields = task})
 end
 
@@ -112,7 +114,7 @@ local function deliver_task(message, sent_at, lock_outcome)
   if lock_outcome == 'duplicate' then
     local lock = outbox_lock(message)
     if lock then table.insert(duplicates, lock.name) end
-    drop_task(task)
+    drop_task(task, true)
     return
   end
 
@@ -156,7 +158,6 @@ for i, packed in ipairs(messages) do
   end
 end
 endings.commit()
-index_enqueued(queue)
 
 -- The record's expiry is renewed even if no message was new, so that it lasts for as long as the source keeps trying.
 workflow.records.put(receipt, 7 * DAY, last_applied)

@@ -7,11 +7,11 @@
 --#include "../limits/opened.lua"
 --#include "../limits/task_record.lua"
 
--- Returns the id that a task brings in its field `retry`, if any. A version 5 UUID has no time, so its task also gets the
--- field `enqueued`.
+-- Returns the id that a task brings in its field `retry`, if any. If that has no time, the task also gets the field
+-- `enqueued`.
 local function stamp_own_id(queue, fields)
   local id = read_retry_field(fields)
-  if id and string.sub(id, 14, 15) == '-5' then
+  if id and is_derived_id(id) then
     queue.enqueued_at = queue.enqueued_at or digits(server_millis())
     table.insert(fields, #fields - 1, 'enqueued')
     table.insert(fields, #fields - 1, queue.enqueued_at)

@@ -104,3 +104,34 @@ fn a_follow_up_in_a_long_queue_is_found_without_a_scan_and_its_age_starts_when_i
     assert!(finished.dispatched_at.is_some_and(|at| (before..=finished.finished_at).contains(&at)));
     Ok(())
 }
+
+#[test]
+fn a_repeat_that_finds_its_unique_lock_taken_leaves_the_first_copy_alone() -> TaskResult {
+    let server = Server::start();
+    let child = || Task::<u32>::new("child").unique(HOUR).queue("other");
+    let parent = move |context: &Context, _| -> TaskResult { Ok(context.then(child(), &1)?) };
+    let other = Queue::named("other").keep_finished(Retention::unlimited());
+    let runner = TaskRunner::builder(server.url(), "g")
+        .call_limit(CAP)
+        .add_queue(other)
+        .task(plain(), parent)
+        .start()?;
+    let inspector = runner.client().inspector();
+    inspector.pause("other")?;
+
+    // The same parent, stored twice.
+    for _ in 0..2 {
+        let message = r#"{"task_name":"plain","payload":1}"#;
+        server.command(&["XADD", "g:queue", "*", "payload", message, "retry", "1-1 0 "]);
+        wait_until(|| {
+            server.command(&["XLEN", "g:queue"]).int() + server.command(&["EXISTS", "g:queue:outbox:g"]).int()
+                == 0
+        });
+    }
+    assert_eq!(server.command(&["XLEN", "g:other"]).int(), 1);
+    let entry = server.command(&["XRANGE", "g:other", "-", "+"]);
+    let retry = entry.list()[0].list()[1].list().last().ok_or("no field")?.text();
+    let id = retry.split(' ').next().ok_or("no id")?;
+    assert!(id.starts_with("then-") && inspector.finished("other", id)?.is_none(), "{id}");
+    Ok(())
+}

@@ -159,13 +159,15 @@ fn a_write_that_the_new_primary_has_got_is_not_stored_again() {
             }
             wait_until(|| CALLS.iter().all(|call| (call.stored)(new) == 2));
             if right == "+info" {
-                // A worker has finished it.
-                servers.server(0).command(&["XTRIM", "g:plain", "MAXLEN", "1"]);
+                // A worker has finished it, so its id proves nothing.
+                servers.server(0).command(&["XTRIM", "g:plain", "MAXLEN", "0"]);
+                // The client reads a write's position after its brief wait.
+                thread::sleep(Duration::from_millis(500));
             }
             order_failover(&servers, 0);
         });
 
-        assert_eq!(length(new, "g:plain"), if right == "+info" { 1 } else { 2 });
+        assert_eq!(length(new, "g:plain"), if right == "+info" { 0 } else { 2 });
         CALLS[1..].iter().for_each(|call| assert_eq!((call.stored)(new), 2, "{}, {right}", call.name));
     });
 }
