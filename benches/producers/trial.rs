@@ -31,7 +31,7 @@ fn dispatch_for(time: Duration, client: &Client, threads: usize) -> u64 {
     let (task, end) = (Task::<u64>::new("task"), Instant::now() + time);
     let produce = || {
         let numbers = (0..).take_while(|_| Instant::now() < end);
-        numbers.map(|number| task.dispatch(client, &number).expect("it succeeds")).count() as u64
+        numbers.inspect(|number| _ = task.dispatch(client, number).expect("it succeeds")).count() as u64
     };
     thread::scope(|scope| {
         let producers = Vec::from_iter((0..threads).map(|_| scope.spawn(produce)));

@@ -368,7 +368,7 @@ impl<'a> Write<'a> {
             match self.wait(replicas, limit, plan) {
                 // A further one would have answered at about the same time.
                 Ok(()) if self.progress.acknowledged >= replicas => {
-                    due = Some(limit.min(2 * began.elapsed() + CLOSE_BEHIND))
+                    due = Some(limit.min(2 * began.elapsed() + CLOSE_BEHIND));
                 }
                 Err(error) if is_refused_as_such(&error) => self.give_up(&error),
                 Err(error) if self.progress.proven() == 0 && !is_unfamiliar(&error) => {

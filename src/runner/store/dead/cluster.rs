@@ -89,7 +89,7 @@ impl DeadLetterStore<'_> {
                 match reply {
                     // The script returns 0 for a superseded letter. Nothing else does.
                     Ok(Value::Int(0)) if delayed(letter).is_none() => {
-                        done.superseded.push(letter.id.to_string())
+                        done.superseded.push(letter.id.to_string());
                     }
                     Ok(_) => requeued.push(letter.id.clone()),
                     Err(error) => first_error = first_error.or(Some(error)),

@@ -76,17 +76,18 @@ const CALLS: [Call; 7] = [
     },
 ];
 
+/// What a call is cut off from.
 #[derive(Clone, Copy, Debug)]
 enum Cut {
-    BeforeWrite,
-    BeforeReplicas,
-    BeforeReply,
+    Write,
+    Replicas,
+    Reply,
 }
 
 #[test]
 #[ignore = "slow"]
 fn a_call_that_is_cut_off_says_truly_what_has_become_of_its_write() {
-    side_by_side([Cut::BeforeWrite, Cut::BeforeReplicas, Cut::BeforeReply], |cut| {
+    side_by_side([Cut::Write, Cut::Replicas, Cut::Reply], |cut| {
         let servers = Replicas::start(1);
         let proxy = Proxy::to(&servers.master);
         for Call { name, make, stored } in &CALLS {
@@ -96,15 +97,15 @@ fn a_call_that_is_cut_off_says_truly_what_has_become_of_its_write() {
             let result = thread::scope(|scope| {
                 let sent = proxy.traffic().to_server;
                 match cut {
-                    Cut::BeforeWrite => proxy.hold_requests(),
-                    Cut::BeforeReplicas => servers.cut(0),
-                    Cut::BeforeReply => proxy.hold_replies(),
+                    Cut::Write => proxy.hold_requests(),
+                    Cut::Replicas => servers.cut(0),
+                    Cut::Reply => proxy.hold_replies(),
                 }
                 let call = scope.spawn(|| make(&client, 1));
                 match cut {
-                    Cut::BeforeReplicas => wait_until_blocked(&servers.master),
-                    Cut::BeforeWrite => wait_until(|| proxy.traffic().held > 0),
-                    Cut::BeforeReply => wait_until(|| proxy.traffic().to_server != sent),
+                    Cut::Replicas => wait_until_blocked(&servers.master),
+                    Cut::Write => wait_until(|| proxy.traffic().held > 0),
+                    Cut::Reply => wait_until(|| proxy.traffic().to_server != sent),
                 }
                 proxy.reset_all();
                 proxy.pass();
