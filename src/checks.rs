@@ -183,8 +183,8 @@ impl RedisStore {
         }
         if has_queues {
             judge_for_queues(&info, &mut findings);
-            let has_replicas = Info::parse(&info).text("connected_slaves").is_some_and(|count| count != "0");
-            if has_replicas && probe.refuses_wait(&group, &deadline) {
+            let may_have_replicas = Info::parse(&info).text("connected_slaves") != Some("0");
+            if may_have_replicas && probe.refuses_wait(&group, &deadline) {
                 let text = "the server refuses WAIT, so a failover can lose the latest tasks";
                 findings.push(Finding::problem("replicas", text, "give this user +wait"));
             }

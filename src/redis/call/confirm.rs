@@ -445,6 +445,8 @@ impl<'a> Write<'a> {
 
     fn give_up(&self, refusal: &CallError) {
         let is_at_risk = self.with_count(|count| count.note_refusal(Instant::now()));
+        // Sentinels are there to promote a replica.
+        let is_at_risk = is_at_risk || self.connection.sentinels().is_some();
         if is_at_risk && self.connection.connector.endpoint.replicas.refusal_warning.is_first() {
             log::warn!("writes cannot wait for replicas, so a failover can lose the latest ones: {refusal}");
         }

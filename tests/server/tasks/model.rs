@@ -120,6 +120,7 @@ impl Sequence<'_> {
         for number in 0..steps {
             if number % 100 == 30 {
                 disturb();
+                groups.iter().for_each(Group::outlive_parking);
             }
             let index = random.random_range(0..groups.len());
             let seed: u64 = random.random();

@@ -133,6 +133,7 @@ local function open_endings(queue, lock_keys, dead_keys)
   --   tag, name            its workflow tag, and its name
   --   message, run         without `fields`, what a finished task keeps: its message, and its attempts and last run
   --   queue                for a delayed follow-up, its queue if that is another one
+  --   is_unstarted_copy    another task with its id may be alive, so only its outcome is recorded
   --   lane                 the lane that has admitted it, if it has no other
   --   entry, is_deleted    where it is: its entry in the stream, and whether to delete that;
   --   set, member, index   or its member of a sorted set, and that set's index;
@@ -148,12 +149,12 @@ local function open_endings(queue, lock_keys, dead_keys)
     local has_tag = task.tag and task.tag ~= ''
     if has_records or has_tag or task.name then
       workflow = workflow or open_workflow(queue)
-      workflow.ended(task, has_records)
+      workflow.ended(task, has_records and not task.is_unstarted_copy)
     end
 
     -- The places that hold it.
     local id = task.id
-    if not id then return end
+    if not id or task.is_unstarted_copy then return end
     if task.entry then removals.leave_stream(id, task.entry, task.is_deleted) end
     if task.set then removals.remove_member(task.set, task.member) end
     if task.index then removals.remove_member(task.index, id) end

@@ -90,9 +90,10 @@ end
 local function drop_task(task, is_duplicate)
   -- A coalescing task has no id yet.
   local id = id_in_retry_field(value_of(task, 'retry'))
-  -- A follow-up may be the repeat of the lock's holder, whose result and permits must stay.
-  if id and is_duplicate and is_derived_id(id) then id = nil end
-  endings.add({id = id, fields = task})
+  -- A follow-up may be a repeat of the lock's holder. Only one that was delayed has been listed, so that somebody may wait for it.
+  local may_be_repeat = is_duplicate and id and is_derived_id(id)
+  if may_be_repeat and not string.find(id, '^then%-after%-') then id = nil end
+  endings.add({id = id, fields = task, is_unstarted_copy = may_be_repeat})
 end
 
 -- Enqueues a task that was sent at this time in Unix µs.

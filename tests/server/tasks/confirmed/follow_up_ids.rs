@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::SystemTime;
 
-use taskrunner::runner::{Queue, Retention, TaskQuery, TaskState};
+use taskrunner::runner::{FinalState, Queue, Retention, TaskQuery, TaskState};
 
 use super::*;
 
@@ -133,5 +133,28 @@ fn a_repeat_that_finds_its_unique_lock_taken_leaves_the_first_copy_alone() -> Ta
     let retry = entry.list()[0].list()[1].list().last().ok_or("no field")?.text();
     let id = retry.split(' ').next().ok_or("no id")?;
     assert!(id.starts_with("then-") && inspector.finished("other", id)?.is_none(), "{id}");
+    Ok(())
+}
+
+#[test]
+fn a_delayed_follow_up_that_is_dropped_as_a_duplicate_is_recorded_as_cancelled() -> TaskResult {
+    let server = Server::start();
+    let child = || Task::<u32>::new("child").unique(HOUR);
+    let parent = move |context: &Context, _| -> TaskResult { Ok(context.then_after(child(), &1, HOUR)?) };
+    let queue = Queue::default().keep_finished(Retention::unlimited());
+    let runner =
+        TaskRunner::builder(server.url(), "g").call_limit(CAP).queue(queue).task(plain(), parent).start()?;
+    let client = runner.client();
+    child().dispatch(client, &1)?;
+    plain().dispatch(client, &1)?;
+
+    let delayed =
+        eventually(CAP, || client.delayed(1).ok().and_then(|mut tasks| tasks.pop()).ok_or("none yet"));
+    server.command(&["ZADD", "g:queue:workflow-delayed:g", "XX", "1", &delayed.entry]);
+    server.command(&["PUBLISH", "taskrunner:g:workflow-delayed:wake", "1"]);
+    let id = delayed.id.ok_or("no id")?;
+    let finished =
+        eventually(CAP, || client.inspector().finished("queue", &id).ok().flatten().ok_or("not yet"));
+    assert_eq!(finished.state, FinalState::Cancelled);
     Ok(())
 }

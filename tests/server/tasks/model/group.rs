@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::time::{Duration, Instant};
 
 use crossbeam_channel::{Receiver, Sender, unbounded};
+use harness::electors::term_of;
 use harness::{Admin, CAP, Server, eventually};
 use taskrunner::election::{RedisStore, inspect};
 use taskrunner::runner::{Batch, Client, DeadLetterFilter, Error, ErrorKind, TaskQuery, TaskState};
@@ -190,6 +191,12 @@ impl<'a> Group<'a> {
             self.server.command(&["ZUNIONSTORE", &timers, "1", &timers, "WEIGHTS", "0"]);
             eventually(CAP, || (self.server.command(&["EXISTS", &key]).int() == 0).then_some(()).ok_or(&key));
         }
+    }
+
+    /// After a failover, a lease without a leader would be parked for its ttl of an hour. This skips that.
+    pub(super) fn outlive_parking(&self) {
+        let lease = inspect(self.url, self.name).expect("the server answers").key;
+        self.server.command(&["HDEL", &term_of(&lease), "server", "lost_at"]);
     }
 
     fn clock(&self, queue: &'a str) -> Clock<'a> {
