@@ -19,7 +19,7 @@ read -r release _ format _ < <(tail -n 1 tests/releases.txt)
 # Name, minutes on two cores (with the build that some need), and what it does.
 list='
 timing       8  deadlines, takeovers, handovers and stops, measured
-failover    25  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off; installs haproxy
+failover    45  clusters, Sentinels and replicas whose primary is replaced, dies, stops or is cut off; installs haproxy
 tasks        8  tasks while processes are killed and leaders change, and how late delayed, failed and periodic ones are
 schedules    3  10,000 stored schedules through kills, deploys and edits, and under a Go leader
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
