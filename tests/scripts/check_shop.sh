@@ -50,7 +50,7 @@ start redis "$server" --bind 127.0.0.1 --port "$port" --save '' --dir "$work"
 logs redis 'Ready to accept'
 start old target/debug/shop serve
 old=$!
-logs old 'task [0-9]+-[0-9]+: announced order 1$'
+logs old 'task then-[0-9a-f]+: announced order 1$'
 await reports 0
 
 start new target/debug/shop serve
