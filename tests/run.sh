@@ -39,7 +39,7 @@ list() {
 # Takes a suite, and writes the paths of its tests to $work/SUITE.quick, .heavy and .all.
 sort_into_tiers() {
     # `--list` does not show why a test is ignored. `--bench` does, and runs no test either.
-    CARGO_TERM_QUIET=true cargo_test "$1" --bench --format pretty "${filters[@]}" --skip tasks::endings:: |
+    CARGO_TERM_QUIET=true cargo_test "$1" --bench --format pretty "${filters[@]}" --skip tasks::endings:: --skip tasks::replicated:: |
         grep -F ' ... ignored' >"$work/reasons"
     touch "$work/$1".{quick,heavy,all}
 

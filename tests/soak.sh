@@ -24,8 +24,9 @@ tasks        8  tasks while processes are killed and leaders change, and how lat
 schedules    3  10,000 stored schedules through kills, deploys and edits, and under a Go leader
 limits       6  order per key through kills, graceful stops and planned failovers, and a rate after all workers were away
 dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; installs sqlite3
-endings     15  every state, ending and feature of a task; also with unreadable payloads, refused commands, replicas and Lua 5.4
-queue-model 14  random dispatches, failures, kills and deploys, compared with a model; also under Sentinel and on a cluster
+endings     15  every state, ending and feature of a task; also with unreadable payloads, refused commands and Lua 5.4
+queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
+replicas     5  those two again, under Sentinel with a dead replica and failovers, and on a cluster with a distant one
 chaos       15  random faults on one server, on Sentinel and on a cluster, judged from the history; needs Redis 7.0
 maintenance  5  a cluster is resharded and replaced node by node with redis-cli, and nothing is lost or repeated
 chaos-bugs  30  twelve planted bugs, each of which the judge of `chaos` must notice
@@ -93,7 +94,11 @@ run() {
         QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$RANDOM$RANDOM} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 60))} \
             cargo test --test server -- --include-ignored tasks::model::
         ;;
-    endings) cargo test --test server -- --include-ignored tasks::endings:: tasks::replicated:: ;;
+    endings) cargo test --test server tasks::endings:: ;;
+    replicas)
+        QUEUE_MODEL_SEED=${QUEUE_MODEL_SEED:-$((short ? 1 : RANDOM))} QUEUE_MODEL_SEQUENCES=${QUEUE_MODEL_SEQUENCES:-$((short ? 1 : 10))} \
+            cargo test --test server -- --test-threads=4 tasks::replicated::
+        ;;
     dispatch)
         type -P sqlite3 >/dev/null || tests/scripts/install_packages.sh sqlite3
         soak dispatch:: $( ((!short)) || echo --skip sentinel_failovers)

@@ -36,13 +36,9 @@ const GROUPS: [[&str; 2]; 3] =
 
 /// Runs a sequence for each seed. If one fails, this prints its seed and the operations that it has logged.
 fn for_each_seed(sequence: impl Fn(&mut StdRng, &mut Vec<String>)) {
-    for_every_nth_seed(1, sequence);
-}
-
-fn for_every_nth_seed(step: usize, sequence: impl Fn(&mut StdRng, &mut Vec<String>)) {
     let setting = |name, default: u64| env::var(name).map_or(default, |text| text.parse().expect("a number"));
     let first = setting("QUEUE_MODEL_SEED", 1);
-    for seed in (first..first + setting("QUEUE_MODEL_SEQUENCES", 1)).step_by(step) {
+    for seed in first..first + setting("QUEUE_MODEL_SEQUENCES", 1) {
         let mut log = Vec::new();
         let result = catch_unwind(AssertUnwindSafe(|| sequence(&mut StdRng::seed_from_u64(seed), &mut log)));
         assert!(
@@ -66,21 +62,8 @@ fn random_operations_on_two_groups_follow_the_rules_of_the_queue() {
     });
 }
 
-#[test]
-#[ignore = "slow"]
-fn the_rules_hold_under_sentinel_through_failovers() {
-    with_replicas(Replicated::under_sentinel);
-}
-
-#[test]
-#[ignore = "slow"]
-fn the_rules_hold_on_a_cluster_with_a_distant_replica() {
-    with_replicas(Replicated::on_a_cluster);
-}
-
-fn with_replicas(start: fn() -> Replicated) {
-    // These take longer.
-    for_every_nth_seed(6, |random, log| {
+pub(super) fn run_with_replicas(start: fn() -> Replicated) {
+    for_each_seed(|random, log| {
         let servers = start();
         let (server, url, disturb) = (servers.primary(), &servers.url(), &|| servers.fail_over_and_back());
         // With a hash tag in these names, a cluster has the same keys as a single server.

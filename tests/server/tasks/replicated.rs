@@ -1,4 +1,6 @@
 //! Servers with a dead replica and a living one, on which the generated tests run again.
+//!
+//! They keep both cores busy, so `tests/soak.sh replicas` runs them apart from the other tests.
 
 use std::time::Duration;
 
@@ -61,13 +63,21 @@ pub(super) fn order_failover(servers: &Sentinels, sentinel: usize) {
 }
 
 #[test]
-#[ignore = "slow"]
 fn ended_tasks_leave_nothing_behind_under_sentinel() {
     super::endings::run_with_replicas(&Replicated::under_sentinel());
 }
 
 #[test]
-#[ignore = "slow"]
 fn ended_tasks_leave_nothing_behind_on_a_cluster() {
     super::endings::run_with_replicas(&Replicated::on_a_cluster());
+}
+
+#[test]
+fn the_models_rules_hold_under_sentinel_through_failovers() {
+    super::model::run_with_replicas(Replicated::under_sentinel);
+}
+
+#[test]
+fn the_models_rules_hold_on_a_cluster() {
+    super::model::run_with_replicas(Replicated::on_a_cluster);
 }
