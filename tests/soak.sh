@@ -26,7 +26,7 @@ limits       6  order per key through kills, graceful stops and planned failover
 dispatch     4  tasks in SQLite transactions, and coalescing keys, through kills and failovers; installs sqlite3
 endings     15  every state, ending and feature of a task; also with unreadable payloads, refused commands and Lua 5.4
 queue-model 10  random dispatches, failures, kills and deploys, compared with a model of the queue
-replicas     5  those two again, under Sentinel with a dead replica and failovers, and on a cluster with a distant one
+replicas     5  `endings` and `queue-model` under Sentinel with a dead replica and failovers, and on a cluster with a distant one
 chaos       15  random faults on one server, on Sentinel and on a cluster, judged from the history; needs Redis 7.0
 maintenance  5  a cluster is resharded and replaced node by node with redis-cli, and nothing is lost or repeated
 chaos-bugs  30  twelve planted bugs, each of which the judge of `chaos` must notice

@@ -24,7 +24,7 @@ use super::idempotency::Fingerprint;
 pub(crate) const FIELD: &str = "payload";
 /// The field that a periodic task has in addition: when it was due, in Unix ms.
 pub(crate) const DUE_FIELD: &str = "due";
-/// The field that a task has in addition if it has failed and is back in the stream, or has an id from elsewhere. See [`Retried`].
+/// The field that a task has in addition if it has failed and is back in the stream, or got its id before its entry. See [`Retried`].
 pub(crate) const RETRY_FIELD: &str = "retry";
 
 /// The id and the earlier attempts of a task that was not dispatched with its entry, but has failed, was delayed or is a

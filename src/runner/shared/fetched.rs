@@ -371,7 +371,7 @@ impl FetchedEntry {
     /// Whether the task was delivered before, as this entry or another.
     pub(crate) fn may_have_run(&self) -> bool {
         let entry = self.entry();
-        // A follow-up has that field from the start. Only a limit copies an entry without naming a group.
+        // A follow-up has the field `retry` even in its first entry. An entry with a permit may be a limit's copy.
         let is_first_entry = || entry.enqueued_ms().is_some() && entry.permit().is_none();
         self.batch.is_reclaimed()
             || entry.retried().is_some_and(|it| !it.group.is_empty() || !is_first_entry())

@@ -2,7 +2,7 @@
 //!
 //! A delayed task's id is a version 8 UUID that starts with the due time: 48 bits of ms, the version, and 12 bits of
 //! µs. For a coalescing task, the rest is the digit `c`, the time of its dispatch in 52 bits of Unix µs, and 8 random
-//! bits. Any other follow-up has an id without a time; see `model/follow_up_ids.rs`.
+//! bits. A follow-up that does not coalesce has an id without a time; see `model/follow_up_ids.rs`.
 //!
 //! A *draft* is a task's entry without the id and the time, which the script fills in by the server's clock.
 

@@ -23,7 +23,7 @@ const COALESCING_WORK: usize = 4;
 impl Context {
     /// Adds a [follow-up](crate::guide::workflows#follow-ups): a task that is enqueued once this one has
     /// succeeded, and only once, however often this one runs. The call does no I/O.
-    /// A [failover](crate::guide::failover#what-the-queue-can-lose-or-repeat) can repeat a follow-up, with [the same id](crate::guide::dispatching#ids).
+    /// A [failover](crate::guide::failover#what-the-queue-can-lose-or-repeat) can repeat a follow-up, usually with [the same id](crate::guide::dispatching#ids).
     ///
     /// The follow-up inherits this task's headers and joins its batch. It goes to [its own queue](Task::queue), or else
     /// to the runner's main queue. A unique one is dropped if another task holds its lock by then.

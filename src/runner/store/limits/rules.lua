@@ -100,12 +100,14 @@ local function open_limits(queue)
   function limits.admit(task) table.insert(limits.admitted, task) end
 
   -- Creates a dispatched task. It is held back, without a permit or a place in a line. Its message is its first field.
-  -- `id` is optional, and gives its place. It is also its id, unless it brings one that no other task here has.
+  -- The optional `id` sets its place in the order. A follow-up brings its own id in the field `retry`; other tasks get `id`.
   function limits.create(fields, lane_list, id)
     id = id or reserve_id()
     local own_id = read_retry_field(fields)
     if own_id then remove_retry_field(fields) end
-    local task = limits.new_task(own_id and not limits.task(own_id) and own_id or id, id)
+    -- A repeated follow-up must not overwrite the record of its first copy.
+    if own_id and limits.task(own_id) then own_id = nil end
+    local task = limits.new_task(own_id or id, id)
     limits.hold_back(task, stored_fields(task.id, fields))
     permits.set_lanes(task, limits.declare_all(lane_list, 'producer'))
     return task

@@ -88,9 +88,10 @@ end
 -- Ends a duplicate or cancelled task without enqueuing it. It counts as cancelled. A lock is released only if it has this
 -- task's value, so a duplicate does not release the other task's lock.
 local function drop_task(task, is_duplicate)
-  -- A coalescing task has no id yet.
+  -- A coalescing task gets its id only when it is enqueued, so it has none here.
   local id = id_in_retry_field(value_of(task, 'retry'))
-  -- A follow-up may be a repeat of the lock's holder. Only one that was delayed has been listed, so that somebody may wait for it.
+  -- A duplicate follow-up may have the same id as the lock's holder, so its end is not recorded under that id.
+  -- The exception is a delayed one: it has been listed, and somebody may be waiting for its end.
   local may_be_repeat = is_duplicate and id and is_derived_id(id)
   if may_be_repeat and not string.find(id, '^then%-after%-') then id = nil end
   endings.add({id = id, fields = task, is_unstarted_copy = may_be_repeat})
