@@ -40,10 +40,11 @@ use crate::redis::{CallError, ErrorClass, Outcome};
 #[derive(Clone)]
 pub struct Error(Arc<ErrorData>);
 
+#[derive(Clone)]
 struct ErrorData {
     kind: ErrorKind,
     message: String,
-    source: Option<Box<dyn StdError + Send + Sync>>,
+    source: Option<Arc<dyn StdError + Send + Sync>>,
     /// Printed after the causes.
     advice: Option<String>,
 }
@@ -109,7 +110,7 @@ impl Error {
         Self(Arc::new(ErrorData {
             kind,
             message: message.into(),
-            source: Some(Box::new(source)),
+            source: Some(Arc::new(source)),
             advice: None,
         }))
     }
@@ -139,20 +140,17 @@ impl Error {
         Self::with(kind_of(&error), error.to_string(), error)
     }
 
-    /// Adds to the message what follows from the error, in front of the causes. Only for an error that was not cloned yet.
+    /// Adds to the message what follows from the error, in front of the causes.
     pub(crate) fn and(mut self, consequence: &str) -> Self {
-        if let Some(data) = Arc::get_mut(&mut self.0) {
-            data.message.push_str(consequence);
-        }
+        Arc::make_mut(&mut self.0).message.push_str(consequence);
         self
     }
 
-    /// Turns the error of one step into that of a call which is half done. Only for an error that was not cloned yet.
+    /// Turns the error of one step into that of a call which is half done.
     pub(crate) fn half_done(mut self, kind: ErrorKind, advice: String) -> Self {
-        if let Some(data) = Arc::get_mut(&mut self.0) {
-            data.kind = kind;
-            data.advice = Some(advice);
-        }
+        let data = Arc::make_mut(&mut self.0);
+        data.kind = kind;
+        data.advice = Some(advice);
         self
     }
 
@@ -220,6 +218,16 @@ impl StdError for Error {
 mod tests {
     use super::*;
     use crate::election::{MemoryStore, RedisStore, inspect};
+
+    #[test]
+    fn a_clone_takes_additions_and_leaves_the_original_alone() {
+        let original = Error::with(ErrorKind::Transient, "no", fmt::Error);
+        let changed = original.clone().and(", so far").half_done(ErrorKind::Permanent, "go on".to_owned());
+        assert_eq!(changed.to_string(), format!("no, so far: {}; go on", fmt::Error));
+        assert_eq!((original.kind(), changed.kind()), (ErrorKind::Transient, ErrorKind::Permanent));
+        assert_eq!(original.to_string(), format!("no: {}", fmt::Error));
+        assert!(changed.source().is_some_and(|source| source.is::<fmt::Error>()));
+    }
 
     #[test]
     fn a_chain_says_what_was_being_done_once() {
