@@ -83,22 +83,32 @@ enum Outage {
     ServerHangs,
     NetworkHangs,
     ReturnsEmpty,
+    /// A standby reaches the empty server before the worker does, and parks the lease.
+    ReturnsEmptyToAStandby,
 }
 
 impl Outage {
-    const ALL: [Self; 3] = [Self::ServerHangs, Self::NetworkHangs, Self::ReturnsEmpty];
+    const ALL: [Self; 4] =
+        [Self::ServerHangs, Self::NetworkHangs, Self::ReturnsEmpty, Self::ReturnsEmptyToAStandby];
 
-    fn strike(self, server: &mut Server, link: &Proxy) {
+    /// The first link is the worker's.
+    fn strike(self, server: &mut Server, links: &[Proxy; 2]) {
         match self {
             Self::ServerHangs => server.freeze(),
-            Self::NetworkHangs => link.hold(),
-            Self::ReturnsEmpty => server.kill(),
+            Self::NetworkHangs => links.iter().for_each(Proxy::hold),
+            Self::ReturnsEmpty | Self::ReturnsEmptyToAStandby => server.kill(),
         }
         thread::sleep(Duration::from_secs(7));
         match self {
             Self::ServerHangs => server.thaw(),
-            Self::NetworkHangs => link.pass(),
+            Self::NetworkHangs => links.iter().for_each(Proxy::pass),
             Self::ReturnsEmpty => server.restart(),
+            Self::ReturnsEmptyToAStandby => {
+                cut(&links[0]);
+                server.restart();
+                wait_until(|| is_parked(server, &key_of("job")));
+                links[0].refuse(false);
+            }
         }
     }
 }
@@ -108,7 +118,7 @@ impl Outage {
 fn a_run_of_every_that_outlasts_an_outage_gets_no_second_run() {
     side_by_side(Outage::ALL, |outage| {
         let mut server = Server::start();
-        let link = Proxy::to(&server);
+        let links = [(); 2].map(|()| Proxy::to(&server));
         let (started, runs) = unbounded();
         let (finish, may_finish) = unbounded::<()>();
         let start = |url: &str| {
@@ -121,16 +131,18 @@ fn a_run_of_every_that_outlasts_an_outage_gets_no_second_run() {
             };
             builder(url, "job").every(24 * HOUR, job).start().expect("good options")
         };
-        let worker = start(&link.url());
+        let worker = start(&links[0].url());
         runs.recv_timeout(CAP).expect("the run starts");
-        let standbys = [(); 2].map(|()| start(&link.plain_url()));
+        let standbys = [(); 2].map(|()| start(&links[1].plain_url()));
         assert_eq!(standbys.each_ref().map(follows), [worker.id(); 2]);
 
-        outage.strike(&mut server, &link);
+        outage.strike(&mut server, &links);
         wait_until(|| holder(&mut server.admin(), worker.key()).is_some());
         assert_eq!(holder(&mut server.admin(), worker.key()).as_deref(), Some(worker.id()));
 
         drop(finish);
+        // A parking outlasts the worker's cooldown. It could then win again, and it knows of its own run.
+        worker.set_candidate(false).expect("it releases the lease");
         wait_until(|| standbys.iter().any(Elector::is_leader));
         drop((worker, standbys));
         assert_eq!(runs.len(), 0, "a second run");
