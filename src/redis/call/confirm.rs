@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use redis::Value;
+
 use super::attempt::Reply;
 use super::connection::Connection;
 use super::request::Request;
@@ -69,6 +71,19 @@ impl From<Response> for Written {
 
 #[cfg(feature = "runner")]
 impl Written {
+    /// The results of the requests that this one has [merged](Request::merge).
+    fn split(self, count: usize) -> Vec<Self> {
+        let of_item = |at: usize| {
+            let reply = match &self.response.replies[0] {
+                Ok(Value::Array(values)) => Ok(Value::Array(Vec::from_iter(values.get(at).cloned()))),
+                for_all => for_all.clone(),
+            };
+            let response = Response { replies: vec![reply], ..Response::default() };
+            Self { response, unconfirmed: self.unconfirmed.clone(), waited: self.waited }
+        };
+        (0..count).map(of_item).collect()
+    }
+
     /// The response, in which each success is an error unless the replicas have it.
     pub(crate) fn into_response(mut self) -> Response {
         if let Some(Unconfirmed { error, .. }) = self.unconfirmed {
@@ -111,6 +126,9 @@ impl Connection {
         demand: Demand,
         whole: &Deadline,
     ) -> Vec<Written> {
+        if let Some(merged) = Request::merge(requests) {
+            return self.write(&merged, demand, whole, || ()).split(requests.len());
+        }
         let limit = demand.end.time_left();
         let confirmation = whole.at_most(limit + CONFIRMATION_LIMIT);
         let wait = self
@@ -477,6 +495,6 @@ fn closed() -> CallError {
     CallError::not_sent("the connection was closed")
 }
 
-fn text_of(listing: &redis::Value) -> String {
+fn text_of(listing: &Value) -> String {
     redis::from_redis_value_ref(listing).unwrap_or_default()
 }

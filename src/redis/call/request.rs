@@ -30,6 +30,18 @@ pub(crate) struct Request {
     /// `None` unless a command has a claim.
     pub(in crate::redis) claimed_ages: Option<ClaimedAges>,
     pub(in crate::redis) question: ServerQuestion,
+    item: Option<Item>,
+}
+
+/// The last argument of a script, which another request's call can take along.
+#[derive(Clone, Debug)]
+#[cfg_attr(not(feature = "runner"), allow(dead_code, reason = "only the task queue merges requests"))]
+struct Item {
+    kind: Box<str>,
+    /// How many words its command has.
+    words: usize,
+    /// Where it begins in the request's bytes.
+    start: usize,
 }
 
 /// Where a command is in the bytes of its request.
@@ -76,6 +88,7 @@ impl Request {
             packed_depth: None,
             claimed_ages: None,
             question: ServerQuestion::Nothing,
+            item: None,
         }
     }
 
@@ -109,6 +122,37 @@ impl Request {
             joined.bytes.extend_from_slice(&request.bytes);
         }
         (joined, all_pending)
+    }
+
+    /// A single script, whose last argument is an *item*. The script must accept further ones, and reply with a list that has
+    /// a value for each. Of requests with the same key and `kind`, any call must do for all their items.
+    #[cfg(feature = "runner")]
+    pub(crate) fn with_item(key: &str, script: &Cmd, kind: &str) -> Self {
+        let mut request = Self::one(key, script);
+        if let Some(Arg::Simple(item)) = script.args_iter().last() {
+            let start = request.size() - item.len() - format!("${}\r\n\r\n", item.len()).len();
+            request.item = Some(Item { kind: kind.into(), words: script.args_iter().len(), start });
+        }
+        request
+    }
+
+    /// The first request's call with the [items](Self::with_item) of all. `None` unless there are several, and it does for all.
+    #[cfg(feature = "runner")]
+    pub(crate) fn merge(requests: &[&Self]) -> Option<Self> {
+        let (first, others) = requests.split_first().filter(|(_, others)| !others.is_empty())?;
+        let Item { kind, words, .. } = first.item.as_ref()?;
+        let ScriptSpan { name, text } = first.commands[0].script.as_ref()?;
+
+        let mut bytes = format!("*{}\r\n", words + others.len()).into_bytes();
+        let shift = bytes.len() - name;
+        bytes.extend_from_slice(&first.bytes[*name..]);
+        for other in others {
+            let item = other.item.as_ref().filter(|item| item.kind == *kind && other.key == first.key)?;
+            bytes.extend_from_slice(&other.bytes[item.start..]);
+        }
+        let script = ScriptSpan { name: name + shift, text: text.start + shift..text.end + shift };
+        let command = CommandSpan { whole: 0..bytes.len(), script: Some(script), has_claim: false };
+        Some(Self { bytes, commands: vec![command], ..Self::about(&first.key) })
     }
 
     /// Whether its replies need no [packing](Self::pack_lists_at).

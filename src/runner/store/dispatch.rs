@@ -121,9 +121,15 @@ impl TaskAdder<'_> {
         let seed = id_seed();
         let may_run_scripts = locked(&self.store.ids).may_run_scripts(Instant::now());
         if may_run_scripts {
-            let replies = sender.send(tasks, MAX_TASKS_IN_SCRIPT, |tasks, kept_id| {
-                self.dispatch_script(tasks, seed, kept_id)
-            });
+            let script =
+                |tasks: &[&PreparedTask], kept_id: Option<&str>| self.dispatch_script(tasks, seed, kept_id);
+            let replies = match tasks {
+                [task] if sender.is_last_part() => {
+                    let headers = task.headers.as_deref().unwrap_or_default();
+                    sender.send_item(headers, |kept_id| script(tasks, kept_id))
+                }
+                _ => sender.send(tasks, MAX_TASKS_IN_SCRIPT, script),
+            };
             if !replies.iter().all(is_script_denied) {
                 self.note_server_time(&replies, seed);
                 return replies;

@@ -173,6 +173,28 @@ impl<'a> PartSender<'a> {
         let meanwhile = self.meanwhile.as_mut().map(|meanwhile| &mut **meanwhile as &mut dyn FnMut());
         self.connection.write_repeatable(repeats, self.replicas, request, split, meanwhile)
     }
+
+    /// Whether no further part has to be prepared meanwhile.
+    pub(super) fn is_last_part(&self) -> bool {
+        self.meanwhile.is_none()
+    }
+
+    /// Like [`send`](Self::send) for one task, which is its script's [item](Request::with_item). Tasks of the same `kind` that
+    /// share a round trip then take one call.
+    pub(super) fn send_item(&mut self, kind: &str, script: impl Fn(Option<&str>) -> Cmd) -> Vec<Reply> {
+        let request = |round: &Round<'_>| match round.writes[0].1.and_then(text) {
+            None => Request::with_item(self.key, &script(None), kind),
+            kept_id => Request::one(self.key, &script(kept_id)),
+        };
+        let split = |_: &Round<'_>, mut replies: Vec<Reply>| split_reply(replies.swap_remove(0), 1);
+        self.connection.write_repeatable(
+            iter::once(Repeat::WithItsReply),
+            self.replicas,
+            request,
+            split,
+            None,
+        )
+    }
 }
 
 /// The error for the tasks that follow a failed one. `None` if the failure concerns only that task.

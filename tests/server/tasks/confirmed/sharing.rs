@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Barrier;
 
+use harness::electors::side_by_side;
 use taskrunner::election::Shards;
 
 use super::*;
@@ -30,6 +31,43 @@ fn threads_of_one_client_share_their_waits() {
     assert_eq!(ids.expect("all succeed").len(), 4 * WRITERS);
     let waits = servers.master.admin().calls("wait") - before;
     assert!(waits < 3 * WRITERS as u64, "{waits}");
+}
+
+/// Lets all writers dispatch at once over one connection, each with its number and this header. Checks what has arrived, and
+/// returns how many scripts that took.
+fn scripts_for_writers(header_of: fn(usize) -> &'static str) -> u64 {
+    let servers = Replicas::start(1);
+    let (server, url) = (&servers.master, servers.master.url());
+    let client =
+        Client::builder(url, "g").call_limit(CAP).max_connections(1).connect().expect("good options");
+    // With the stream ahead of the clock, a producer cannot choose its ids.
+    server.command(&["XADD", "g:queue", "9999999999999-0", "payload", ""]);
+    plain().dispatch(&client, &0).expect("it succeeds");
+    servers.lag(0, DISTANCE);
+
+    let scripts = || server.admin().calls("eval") + server.admin().calls("evalsha");
+    let before = scripts();
+    side_by_side(0..WRITERS, |number| {
+        let dispatch = plain().prepare(&client).header("tenant", header_of(number));
+        let id = dispatch.send(&(number as u32)).expect("it succeeds").id().to_owned();
+        let entries = servers.replica(0).command(&["XRANGE", "g:queue", &id, &id]);
+        let fields = entries.list()[0].list()[1].list();
+        assert!(fields[1].text().ends_with(&format!(r#""payload":{number}}}"#)), "{number}: {fields:?}");
+        assert!(fields[3].text().contains(header_of(number)), "{number}: {fields:?}");
+    });
+    assert_eq!(server.command(&["XLEN", "g:queue"]).int(), 2 + WRITERS as i64);
+    scripts() - before
+}
+
+#[test]
+fn plain_tasks_that_share_a_round_trip_share_a_script() {
+    let scripts = scripts_for_writers(|_| "north");
+    assert!(scripts < WRITERS as u64 / 2, "{scripts}");
+}
+
+#[test]
+fn tasks_that_share_a_round_trip_keep_their_own_headers() {
+    scripts_for_writers(|number| ["north", "south"][number % 2]);
 }
 
 #[test]
