@@ -18,7 +18,7 @@ mod zone;
 
 #[cfg(feature = "runner")]
 pub(crate) use timing::ScheduleTiming;
-#[cfg(feature = "cli")]
-pub(crate) use {cron::DayReadings, duration::parse_duration, zone::time_zone};
 #[cfg(feature = "runner")]
 pub use {definition::Schedule, timing::Missed};
+#[cfg(feature = "cli")]
+pub(crate) use {duration::parse_duration, zone::time_zone};

@@ -9,14 +9,6 @@ const HIGHEST: [u8; 5] = [59, 59, 23, 31, 12];
 const SIZES: [u64; 6] = [60, 60, 24, 31, 12, 7];
 const NAMES: [&str; 7] = ["second", "minute", "hour", "day", "month", "day of the week", "year"];
 
-/// The two meanings of an expression whose day fields are ambiguous, each written so that it has only that one.
-pub(crate) struct DayReadings {
-    /// Both day fields must match, as under cron.
-    pub(crate) both: String,
-    /// One of them is enough, as for croner.
-    pub(crate) either: String,
-}
-
 /// Rewrites an expression in croner's dialect. That is the stored form.
 pub(super) fn normalize(expression: &str, zone: &str) -> Result<String, String> {
     let mut fields: Vec<_> = expression.split_whitespace().collect();
@@ -72,25 +64,14 @@ pub(super) fn parse(expression: &str) -> Result<Cron, String> {
     })
 }
 
-/// A warning if this valid expression may not mean what it seems to.
-pub(super) fn warning(expression: &str, cron: &Cron) -> Option<String> {
-    step_warning(expression).or_else(|| {
-        let DayReadings { both, either } = day_readings(expression, cron)?;
-        Some(format!(
-            "{expression:?} runs when either the day of the month or the day of the week matches, but Debian's cron \
-             requires both; to require both, write {both:?}, or else {either:?}"
-        ))
-    })
-}
-
 /// Each field with its index in [`NAMES`]. Empty if there are too few or too many.
 fn fields(expression: &str) -> impl Iterator<Item = (usize, &str)> {
     let count: usize = expression.split(' ').count();
     (usize::from(count == 5)..).zip(expression.split(' ')).filter(move |_| (5..=7).contains(&count))
 }
 
-/// `*/90` in the minutes is due every hour.
-fn step_warning(expression: &str) -> Option<String> {
+/// A warning if this valid expression may not mean what it seems to: `*/90` in the minutes is due every hour.
+pub(super) fn warning(expression: &str) -> Option<String> {
     fields(expression).find_map(|(index, field)| {
         let step: u64 = field.split(',').filter_map(|item| item.split_once('/')?.1.parse().ok()).max()?;
         (step > *SIZES.get(index)?).then(|| {
@@ -103,18 +84,23 @@ fn step_warning(expression: &str) -> Option<String> {
     })
 }
 
-/// `None` unless cron would run this valid expression on other days. It requires both day fields to match whenever one
-/// starts with `*`, while croner treats `*/n` like any other restriction.
-pub(super) fn day_readings(expression: &str, cron: &Cron) -> Option<DayReadings> {
+/// Refuses a valid expression that cron would run on other days. It requires both day fields to match whenever one starts with
+/// `*`, while croner treats `*/n` like any other restriction.
+pub(super) fn check_days(expression: &str, cron: &Cron) -> Result<(), String> {
     let fields: Vec<_> = expression.split(' ').collect();
-    let (time, days) = fields.split_at_checked(if fields.len() == 5 { 2 } else { 3 })?;
-    let (&[day, month, weekday], year) = days.split_first_chunk()?;
+    let (time, days) = fields.split_at_checked(if fields.len() == 5 { 2 } else { 3 }).unwrap_or_default();
+    let Some((&[day, month, weekday], year)) = days.split_first_chunk() else { return Ok(()) };
     let pattern = &cron.pattern;
     let needs_both = pattern.is_dom_wildcard() || pattern.is_dow_wildcard() || pattern.matches_dom_and_dow();
+    if needs_both || !(day.starts_with('*') || weekday.starts_with('*')) {
+        return Ok(());
+    }
 
     let with_days = |day: &str, weekday: &str| [time, &[day, month, weekday], year].concat().join(" ");
-    (!needs_both && (day.starts_with('*') || weekday.starts_with('*'))).then(|| DayReadings {
-        both: with_days(day, &format!("+{weekday}")),
-        either: with_days(&day.replace('*', "1-31"), &weekday.replace('*', "0-6")),
-    })
+    let both = with_days(day, &format!("+{weekday}"));
+    let either = with_days(&day.replace('*', "1-31"), &weekday.replace('*', "0-6"));
+    Err(format!(
+        "cron requires both day fields to match if one starts with *; write '{both}' to run on the same days as cron, or \
+         '{either}' to keep running when either matches"
+    ))
 }

@@ -64,6 +64,7 @@ impl Schedule {
     ///
     /// - `@reboot`
     /// - a step such as `5/15` for the day of the week or the year
+    /// - [two day fields](crate::guide::periodic#using-both-day-fields) of which one starts with `*`, as in `0 3 */2 * MON`
     /// - a zone in the expression, as in `CRON_TZ=UTC 0 3 * * *`, unless it is the schedule's own
     ///
     /// A step that is larger than its field, such as `*/90` for the minute, gets a warning. So does a last year that is over.
@@ -150,7 +151,13 @@ impl Schedule {
         self.timing.as_ref().ok()?.next_after(unix_ms(time)).and_then(from_unix_ms)
     }
 
-    /// Checks that the schedule is valid. Returns a warning if it is ambiguous, or not due after `now`.
+    /// Like [`cron`](Self::cron), for the expression of a stored schedule, which keeps its meaning.
+    #[cfg(feature = "cli")]
+    pub(crate) fn stored_cron(expression: &str, zone: &str) -> Self {
+        Self::new(ScheduleTiming::stored_cron(expression, zone))
+    }
+
+    /// Checks that the schedule is valid. Returns a warning if a step is too large, or it is not due after `now`.
     #[cfg(feature = "cli")]
     pub(crate) fn validate(&self, now: SystemTime) -> Result<Option<String>, String> {
         self.checked_timing(now).map(|timing| timing.warning)
@@ -172,12 +179,6 @@ impl Schedule {
     #[cfg(feature = "cli")]
     pub(crate) fn is_interval(&self) -> bool {
         self.timing().starts_with("every ")
-    }
-
-    /// How to write each meaning of its expression, if cron would run that on other days.
-    #[cfg(feature = "cli")]
-    pub(crate) fn day_readings(&self) -> Option<super::DayReadings> {
-        self.timing.as_ref().ok()?.day_readings()
     }
 
     /// The occurrence to run now, if any, and the value of `done_until` once it has run.

@@ -78,6 +78,15 @@ enum Rule {
 
 impl ScheduleTiming {
     pub(super) fn cron(expression: &str, zone: &str) -> Result<Self, String> {
+        let timing = Self::stored_cron(expression, zone)?;
+        if let Rule::Cron(parsed, _) = &timing.rule {
+            cron::check_days(&cron::normalize(expression, zone)?, parsed)?;
+        }
+        Ok(timing)
+    }
+
+    /// Also accepts ambiguous day fields, which formats up to 16 can have. Either of them may match.
+    pub(super) fn stored_cron(expression: &str, zone: &str) -> Result<Self, String> {
         let expression = cron::normalize(expression, zone)?;
         let time_zone = time_zone(zone).ok_or_else(|| {
             format!("there is no time zone {zone:?}; use a name like \"Europe/Berlin\" or \"UTC\"")
@@ -86,7 +95,7 @@ impl ScheduleTiming {
             return Self::every(parse_interval(interval)?);
         }
         let cron = cron::parse(&expression)?;
-        let warning = cron::warning(&expression, &cron);
+        let warning = cron::warning(&expression);
         Ok(Self {
             text: format!("{expression} {zone}"),
             rule: Rule::Cron(Arc::new(cron), time_zone),
@@ -108,7 +117,7 @@ impl ScheduleTiming {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let Some(interval) = text.strip_prefix("every ") else {
             let (expression, zone) = text.rsplit_once(' ').unwrap_or((text, ""));
-            return Self::cron(expression, zone);
+            return Self::stored_cron(expression, zone);
         };
         Self::every(parse_interval(interval)?)
     }
@@ -116,13 +125,6 @@ impl ScheduleTiming {
     #[cfg(feature = "cli")]
     pub(super) fn never_due(self) -> Self {
         Self { rule: Rule::Never, ..self }
-    }
-
-    /// How to write each meaning of this expression, if cron would run it on other days.
-    #[cfg(feature = "cli")]
-    pub(super) fn day_readings(&self) -> Option<cron::DayReadings> {
-        let Rule::Cron(parsed, _) = &self.rule else { return None };
-        cron::day_readings(self.text.rsplit_once(' ')?.0, parsed)
     }
 
     /// The times for which to add a task now, at most `most`, and up to when the schedule is done then. All in Unix ms.

@@ -9,7 +9,7 @@ use super::values::{duration, retries, retry_delay, shell_mistake, with_hint};
 use crate::cli::output::secrets::is_secret;
 use crate::cli::output::{CliError, usage};
 use crate::jobs::planner::Timetable;
-use crate::schedule::{DayReadings, Missed, Schedule, parse_duration, time_zone};
+use crate::schedule::{Missed, Schedule, parse_duration, time_zone};
 
 /// Set on each option, because a conflict with a group names all its members, given or not.
 const OTHER_MODES: [&str; 5] = ["restart", "once_per", "on_failure", "try_once", "try_for"];
@@ -111,13 +111,6 @@ impl ScheduleOptions {
 
     /// Why the same expression would be due at other times in a crontab, and how to choose between the two.
     fn difference_from_cron(&self, schedule: &Schedule) -> Option<String> {
-        if let Some(DayReadings { both, either }) = schedule.day_readings() {
-            return Some(format!(
-                "cron requires both day fields to match if one starts with *; write '{both}' to run on the same days as \
-                 cron, or '{either}' to keep running when either matches"
-            ));
-        }
-
         // An expression may begin with `CRON_TZ=UTC`.
         let names_zone = self.zone.is_some() || self.cron.as_ref().is_some_and(|cron| cron.contains("TZ="));
         if names_zone || schedule.is_interval() { None } else { missing_zone("--zone ") }

@@ -247,16 +247,23 @@ fn spellings_of_other_schedulers_are_stored_in_a_form_that_every_release_reads()
 }
 
 #[test]
-fn only_day_fields_that_debian_combines_differently_cause_a_warning() {
-    let warning = |expression| ScheduleTiming::cron(expression, "UTC").expect("it is valid").warning;
+fn only_day_fields_that_debian_combines_differently_are_refused() {
+    let refusal = |expression| ScheduleTiming::cron(expression, "UTC").err();
     for (expression, advice) in
         [("0 3 */1 * MON", "+MON"), ("0 3 1-7 * */7", "+*/7"), ("0 0 3 */2 * 1", "+1")]
     {
-        assert!(warning(expression).is_some_and(|text| text.contains(advice)), "{expression}");
+        assert!(refusal(expression).is_some_and(|text| text.contains(advice)), "{expression}");
     }
     for expression in
         ["0 3 */2 * *", "0 3 ? * */2", "0 3 1 * MON", "0 3 */2 * +MON", "0 0 */2 1 * 1", "@daily"]
     {
-        assert_eq!(warning(expression), None);
+        assert_eq!(refusal(expression), None);
     }
+}
+
+#[test]
+fn a_stored_expression_with_ambiguous_days_still_runs_when_either_matches() {
+    let stored = ScheduleTiming::parse("0 3 */1 * MON UTC").expect("it can be read");
+    // The epoch was a Thursday.
+    assert_eq!(stored.next_after(0), Some(3 * 3_600_000));
 }

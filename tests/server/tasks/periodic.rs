@@ -240,14 +240,14 @@ fn under_a_go_leader_a_warning_says_that_no_periodic_task_runs() {
 }
 
 #[test]
-fn an_expression_that_debian_reads_differently_is_logged_at_the_start() {
-    in_own_process(|| {
-        let (warnings, fixture) = (warnings(), QueueFixture::new("dialect"));
-        let builder = noting_due(&fixture).0.periodic("tick", &(), Schedule::cron("0 3 */1 * MON", "UTC"));
-        let _runner = builder.start().expect("it starts");
-        let found = warnings.lock().expect("no panic").join("\n");
-        assert!(found.contains("schedule \"tick\"") && found.contains("\"0 3 */1 * +MON\""), "{found}");
-    });
+fn an_expression_that_debian_reads_differently_is_refused() {
+    let (fixture, ambiguous) = (QueueFixture::new("dialect"), || Schedule::cron("0 3 */1 * MON", "UTC"));
+    let declared = noting_due(&fixture).0.periodic("tick", &(), ambiguous()).start().map(drop);
+    let stored = fixture.client().connect().and_then(|client| client.set_schedule("tick", &(), ambiguous()));
+    for result in [declared, stored] {
+        let error = result.expect_err("it is refused").to_string();
+        assert!(error.contains("schedule \"tick\"") && error.contains("'0 3 */1 * +MON'"), "{error}");
+    }
 }
 
 #[test]

@@ -77,6 +77,7 @@ fn timing(
         (None, Some(expression)) if definition.zone.is_some() && expression.contains("@every") => {
             return Err(usage("--zone: an interval has no time zone; give a cron expression with --cron"));
         }
+        (None, Some(expression)) if definition.cron.is_none() => Schedule::stored_cron(expression, zone),
         (None, Some(expression)) => Schedule::cron(expression, zone),
         (None, None) => return Err(incomplete()),
     };
