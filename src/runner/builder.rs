@@ -624,9 +624,9 @@ impl Builder {
     /// The leader checks once a minute, and reports deletions to the log and [`on_error`](Self::on_error). If no runner
     /// has ever served a queue, its dead letters stay.
     ///
-    /// Defaults to 30 days, without a limit on their number, except that those written in format 1 are kept indefinitely.
+    /// Defaults to keeping them all, until somebody requeues or deletes them.
     pub fn dead_letter_retention(mut self, retention: Retention) -> Self {
-        self.settings.retention = retention;
+        self.settings.retention = Some(retention);
         self
     }
 }

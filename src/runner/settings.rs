@@ -322,7 +322,7 @@ pub(crate) struct Settings {
     pub(crate) interrupt_after: Duration,
     pub(crate) hung_after: Duration,
     pub(crate) failed_task_tries: u32,
-    pub(crate) retention: Retention,
+    pub(crate) retention: Option<Retention>,
     pub(crate) long_queue: Option<Duration>,
     pub(crate) measure_every: Duration,
     pub(crate) decide_every: Duration,
@@ -347,7 +347,7 @@ impl Default for Settings {
             interrupt_after: Duration::ZERO,
             hung_after: DEFAULT_HUNG_AFTER,
             failed_task_tries: 5,
-            retention: Retention::DEFAULT,
+            retention: None,
             long_queue: None,
             measure_every: Duration::from_secs(60),
             decide_every: Duration::from_secs(5),
@@ -411,7 +411,7 @@ impl Settings {
     }
 
     pub(crate) fn check(&self) -> Result<(), Error> {
-        self.retention.check()?;
+        self.retention.as_ref().map_or(Ok(()), Retention::check)?;
         if self.queues().filter_map(|queue| queue.finished).any(Retention::keeps_nothing) {
             return Err(Error::options(
                 "a keep_finished limit of zero would keep no task; leave the limit or the option out",

@@ -58,7 +58,6 @@ pub use migration::transfer::Migrated;
 
 pub(crate) use connection::{BoundedConnection, on_one_server};
 pub(crate) use dead::add::{LetterProgress, LetterRequest, Moved, PendingDeadLetter, letters_per_call};
-pub(crate) use dead::retention::PruneCursor;
 pub(crate) use delayed::DueTime;
 pub(crate) use delayed::due::{DueEntries, DueWindow, Postponed, Postponement};
 pub(crate) use delayed::moves::{MoveResult, MoveTarget, PlannedMove};

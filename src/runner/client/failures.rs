@@ -79,7 +79,7 @@ impl Client {
     /// Lists at most `limit` of the dead letters that the filter selects, the newest at the beginning. These are the tasks
     /// that were given up and that no [callback](crate::runner::Builder::on_failed_task) took care of.
     ///
-    /// The leader [deletes old ones](crate::runner::Builder::dead_letter_retention).
+    /// They stay until you requeue or delete them, unless you [set a retention](crate::runner::Builder::dead_letter_retention).
     ///
     /// Many or large ones take several calls, each within the [call limit](super::ClientBuilder::call_limit).
     ///

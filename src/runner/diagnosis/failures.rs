@@ -183,7 +183,7 @@ fn suspects(queue: &QueueView<'_>) -> Problem {
         .advice(advice)
 }
 
-/// By default, only their age limits them.
+/// By default, nothing limits them.
 fn many_dead_letters(queue: &QueueView<'_>) -> Option<Problem> {
     let count = queue.stats.dead_letters;
     (count > MANY_DEAD_LETTERS && !queue.details.has_own_retention).then(|| {

@@ -1,6 +1,4 @@
 //! Deletes the dead letters that exceed the retention limits, and reports them.
-//!
-//! By default the retention *spares* the letters of format 1. The cursor remembers where they end.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +8,7 @@ use crate::base::Instant;
 use crate::base::text::counted;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::Retention;
-use crate::runner::store::{ChoreError, PruneCursor};
+use crate::runner::store::ChoreError;
 
 const PRUNE_EVERY: Duration = Duration::from_secs(60);
 /// How many tasks a report names.
@@ -18,33 +16,25 @@ const NAMED_TASKS: usize = 20;
 /// Stands for the tasks that a report does not name, and for letters whose task is unknown.
 const OTHER_TASKS: &str = "";
 
-/// The retention chore of one term. It remembers the spared letters, so that it does not read them every minute.
+/// The retention chore of one term.
 pub(super) struct Pruner {
-    retention: Retention,
-    cursor: PruneCursor,
+    pub(super) retention: Option<Retention>,
     /// The letters deleted since the last report, by task name or under [`OTHER_TASKS`].
     deleted: BTreeMap<String, u64>,
 }
 
 impl Pruner {
-    pub(super) fn new(retention: Retention) -> Self {
-        Self { retention, cursor: PruneCursor::default(), deleted: BTreeMap::new() }
-    }
-
-    pub(super) fn set_retention(&mut self, retention: Retention) {
-        if retention != self.retention {
-            self.retention = retention;
-            self.cursor = PruneCursor::default();
-        }
+    pub(super) fn new(retention: Option<Retention>) -> Self {
+        Self { retention, deleted: BTreeMap::new() }
     }
 
     /// Deletes one batch of dead letters. Once none is left to delete, it reports them all. Returns when to run again.
     pub(super) fn run(&mut self, term: &mut LeaderTerm<'_>) -> Result<Instant, ChoreError> {
-        if self.retention == Retention::unlimited() {
+        let Some(retention) = self.retention.filter(|it| *it != Retention::unlimited()) else {
             return Ok(Instant::NEVER);
-        }
+        };
 
-        let pruned = term.session.dead_letters().prune(&term.fence, self.retention, &mut self.cursor)?;
+        let pruned = term.session.dead_letters().prune(&term.fence, retention)?;
         // One task name for each deleted letter. Names beyond the limit are counted together.
         for task in pruned.tasks {
             let is_named = self.deleted.len() < NAMED_TASKS || self.deleted.contains_key(&task);
@@ -72,7 +62,7 @@ impl Pruner {
             "deleted {} from {:?}, which keeps {}: {}",
             counted(deleted.values().sum::<u64>(), "dead letter"),
             term.store().keys.dead_letters,
-            self.retention.describe(),
+            self.retention.unwrap_or(Retention::unlimited()).describe(),
             by_task.collect::<Vec<_>>().join(", "),
         );
         term.chores.callbacks.report(Error::new(ErrorKind::Lost, what));

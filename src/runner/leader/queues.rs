@@ -13,7 +13,6 @@ use super::sweeper::Sweeper;
 use super::term::LeaderTerm;
 use crate::base::Instant;
 use crate::runner::backoff::LOOK_FOR_RETRIES_EVERY;
-use crate::runner::model::Retention;
 use crate::runner::shared::chores::Chore;
 use crate::runner::shared::timings::RunTimes;
 use crate::runner::store::{ChoreError, DelayedSet, Registry, Topic};
@@ -150,7 +149,7 @@ impl<'a> QueueChores<'a> {
         } else {
             let registry = self.term.session.registry().read()?;
             self.delete_on_ack = registry.served(&store.name).map(|queue| queue.delete_on_ack);
-            self.pruner.set_retention(registry.retention(&store.name).unwrap_or(Retention::unlimited()));
+            self.pruner.retention = registry.retention(&store.name);
         }
 
         let next = self.pruner.run(&mut self.term)?;

@@ -23,9 +23,6 @@ use crate::runner::error::Error;
 pub struct Retention {
     pub(crate) max_age: Option<Duration>,
     pub(crate) max_count: Option<u64>,
-    /// Format 1 promised to keep its dead letters, so only limits that the user sets apply to them. Only the default has this,
-    /// and it has no `max_count`.
-    pub(crate) spares_format_1: bool,
 }
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -33,7 +30,7 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 impl Retention {
     /// Sets no limit, so a dead letter stays until somebody requeues or deletes it.
     pub fn unlimited() -> Self {
-        Self { max_age: None, max_count: None, spares_format_1: false }
+        Self { max_age: None, max_count: None }
     }
 
     /// Deletes those that are older than this. It must not be zero.
@@ -45,9 +42,6 @@ impl Retention {
     pub fn max_count(self, count: u64) -> Self {
         Self { max_count: Some(count), ..self }
     }
-
-    pub(crate) const DEFAULT: Self =
-        Self { max_age: Some(DAY.saturating_mul(30)), max_count: None, spares_format_1: true };
 
     pub(crate) fn keeps_nothing(self) -> bool {
         self.max_age == Some(Duration::ZERO) || self.max_count == Some(0)

@@ -33,7 +33,7 @@ pub(super) struct Loaded {
 
 impl Fixture {
     pub(super) fn server(format: u32) -> Self {
-        // Format 1 kept dead letters for ever, so they have to outlive the default retention of 30 days.
+        // Format 1 promised to keep dead letters for ever.
         let age = if format == 1 { 40 * DAY } else { 2 * HOUR };
         Self { format, is_cluster: false, age }
     }

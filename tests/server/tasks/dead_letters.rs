@@ -262,7 +262,7 @@ fn a_delayed_task_that_could_not_be_moved_comes_back_and_is_due_at_once() {
 }
 
 #[test]
-fn the_leader_deletes_dead_letters_after_30_days_and_says_how_many_of_which_tasks() {
+fn the_leader_deletes_dead_letters_beyond_their_retention_and_says_how_many_of_which_tasks() {
     let fixture = QueueFixture::new("old");
     let time = fixture.server.command(&["TIME"]);
     let now: u64 = time.list()[0].text().parse().expect("seconds");
@@ -271,7 +271,8 @@ fn the_leader_deletes_dead_letters_after_30_days_and_says_how_many_of_which_task
         bury(&fixture, &days_ago(31, number), if number < 400 { "mail" } else { "report" }, "1");
     }
     bury(&fixture, &days_ago(29, 0), "mail", "2");
-    let runner = fixture.builder().start().expect("it starts");
+    let retention = Retention::unlimited().max_age(30 * 24 * 60 * MINUTE);
+    let runner = fixture.builder().dead_letter_retention(retention).start().expect("it starts");
     let reported = fixture.wait_for_error(ErrorKind::Lost, "deleted 600 dead letters");
     assert!(
         reported.contains("400 of task \"mail\"") && reported.contains("200 of task \"report\""),
@@ -284,10 +285,10 @@ fn the_leader_deletes_dead_letters_after_30_days_and_says_how_many_of_which_task
 }
 
 #[test]
-fn the_default_retention_spares_format_1_and_explicit_limits_apply_to_all() {
+fn dead_letters_of_any_age_stay_unless_a_retention_is_set() {
     let unlimited = Retention::unlimited();
     for (retention, expected) in [
-        (None, &["format 1", "recent"][..]),
+        (None, &["format 1", "old", "recent"][..]),
         (Some(unlimited), &["format 1", "old", "recent"]),
         (Some(unlimited.max_age(Duration::MAX).max_count(u64::MAX)), &["format 1", "old", "recent"]),
         (Some(unlimited.max_count(2)), &["old", "recent"]),
@@ -317,6 +318,38 @@ fn the_default_retention_spares_format_1_and_explicit_limits_apply_to_all() {
 }
 
 #[test]
+fn the_retention_that_an_earlier_release_has_registered_by_default_does_not_apply()
+-> taskrunner::runner::TaskResult {
+    let server = harness::Server::start();
+    for (queue, is_default) in [("by-default", true), ("chosen", false)] {
+        let options = format!(
+            r#"{{"dead_max_age_ms":1000,"dead_max_count":null,"delete_on_ack":true,"reclaim_delay_ms":30000,"spares_format_1":{is_default}}}"#
+        );
+        server.command(&["HSET", "taskrunner:g:queues", queue, &format!("9999999999999 0 {options}")]);
+        server.command(&[
+            "XADD",
+            &format!("g:{queue}:dead"),
+            "1-1",
+            "payload",
+            "{}",
+            "group",
+            "g",
+            "error",
+            "bad",
+        ]);
+    }
+    let runner = super::runner_at(&server.url()).declare("note").start()?;
+    // The leader moves the second task after its first round of chores in that queue.
+    for moved in 1..=2 {
+        runner.client().prepare("note").queue("by-default").delay(Duration::from_millis(1)).send(&())?;
+        harness::wait_until(|| server.command(&["XLEN", "g:by-default"]).int() == moved);
+    }
+    harness::wait_until(|| server.command(&["XLEN", "g:chosen:dead"]).int() == 0);
+    assert_eq!(server.command(&["XLEN", "g:by-default:dead"]).int(), 1);
+    Ok(())
+}
+
+#[test]
 fn a_retention_limit_of_zero_is_refused() {
     let fixture = QueueFixture::new("zero");
     for retention in [Retention::unlimited().max_count(0), Retention::unlimited().max_age(Duration::ZERO)] {
@@ -337,19 +370,4 @@ fn of_many_tasks_that_are_given_up_at_once_each_becomes_a_dead_letter_at_once() 
     fixture.wait_until_empty();
     assert_eq!(fixture.server.command(&["XLEN", DEAD]).int(), i64::from(tasks));
     runner.stop(CAP).expect("it stops");
-}
-
-#[test]
-#[ignore = "slow"]
-fn by_default_only_their_age_limits_the_dead_letters() {
-    let fixture = QueueFixture::new("many");
-    fixture.server.command(&["XADD", DEAD, "1-1", "payload", "{}", "error", "bad"]);
-    let mut commands = fixture.server.monitor(CAP);
-    let _runner = fixture.builder().task("note", noting::<()>().0).start().expect("it starts");
-
-    // The leader passes the age in ms, and then the number.
-    let thirty_days = r#" "2592000000" "#;
-    let prune = commands.find(|line| line.contains(DEAD) && line.contains(thirty_days)).expect("it prunes");
-    assert!(prune.contains(&format!(r#"{thirty_days}"{}""#, u64::MAX)), "{prune}");
-    harness::wait_until(|| fixture.dead_letters().is_empty());
 }

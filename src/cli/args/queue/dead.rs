@@ -28,8 +28,8 @@ pub(crate) enum DeadCommand {
 }
 
 const DEAD_NOTES: &str = "\
-If this command is interrupted, run it again to finish. By default, the leader
-keeps dead letters for 30 days.
+If this command is interrupted, run it again to finish. By default, dead letters
+stay until you requeue or delete them.
 
 Exit status:
   0  success, even if no dead letter matched

@@ -35,7 +35,7 @@ fn of_too_many_dead_letters_the_oldest_are_deleted_in_parts_and_reported_togethe
     let server = Server::start();
     let mut leader = Leader::new(&server).holds(&server);
     let script = "for i = 1, ARGV[1] do redis.call('XADD', KEYS[1], '*', 'payload', '{\"task_name\":\"t' .. i % 30 .. '\"}') end";
-    let pruner = |most| Pruner::new(Retention::unlimited().max_count(most));
+    let pruner = |most| Pruner::new(Some(Retention::unlimited().max_count(most)));
     let mut pruners = BTreeMap::new();
     let mut drop = |leader: &mut Leader, most| {
         let (began, pruner) = (Instant::now(), pruners.entry(most).or_insert_with(|| pruner(most)));
@@ -64,30 +64,4 @@ fn of_too_many_dead_letters_the_oldest_are_deleted_in_parts_and_reported_togethe
     let mut late = Leader::new(&server);
     let outcome = late.with(|term| pruner(0).run(term));
     assert!(matches!(outcome, Err(ChoreError::NotLeader)));
-}
-
-#[test]
-#[ignore = "needs a server"]
-fn dead_letters_of_format_1_are_spared_wherever_they_are() {
-    const DEAD: &str = "tests:queue:dead";
-    let server = Server::start();
-    let mut leader = Leader::new(&server).holds(&server);
-    let add = |count: &str, fields: &[&str]| {
-        let script = "for _ = 1, ARGV[1] do
-            redis.call('XADD', KEYS[1], '1-' .. redis.call('INCR', 'number'), unpack(ARGV, 2))
-        end";
-        server.command(&[&["EVAL", script, "1", DEAD, count], fields].concat());
-    };
-    let mut pruner = Pruner::new(Retention::DEFAULT);
-    for round in 1..=2 {
-        add("600", &["payload", "old", "id", "1-0", "attempts", "4", "error", "e"]);
-        add("5", &["delayed", "new", "format", "2", "error", "e"]);
-        add("700", &["payload", "new", "id", "1-0", "attempts", "4", "group", "group", "error", "e"]);
-        add("600", &["delayed", "old", "error", "e"]);
-        let mut run = || leader.with(|term| pruner.run(term)).expect("it leads");
-        assert!((0..20).any(|_| run() > Instant::now()), "it finishes");
-        let left = server.command(&["XRANGE", DEAD, "-", "+"]);
-        let count = |text| left.list().iter().filter(|it| it.list()[1].list()[1].text() == text).count();
-        assert_eq!((count("old"), count("new")), (1200 * round, 0));
-    }
 }

@@ -1,11 +1,7 @@
 -- Deletes one batch of the dead letters that are too old or too many, the oldest first.
--- The caller can *spare* the letters of format 1, an older storage format whose releases promised to keep them. It then sets
--- no limit on their number.
 -- KEYS: those of `fence`; then dead letters, their index.
--- ARGV: those of `fence`; then for how many ms they are kept; how many are kept; whether to spare those of format 1 (1 or
--- 0); the id up to which all are spared.
--- Returns whether there may be more to do, the deleted letters' task names (empty if unreadable), and the new value of
--- the last argument.
+-- ARGV: those of `fence`; then for how many ms they are kept, and how many are kept.
+-- Returns whether there may be more to do, and the deleted letters' task names (empty if unreadable).
 --#include "../../../lua/time.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/index_member.lua"
@@ -15,26 +11,11 @@
 
 local fence = {keys = {KEYS[1], KEYS[2]}, kind = ARGV[1], id = ARGV[2], token = ARGV[3]}
 local dead, index = KEYS[3], KEYS[4]
-local kept_for, most_kept, spares = tonumber(ARGV[4]), tonumber(ARGV[5]), ARGV[6] == '1'
-local skip_to = ARGV[7]
+local kept_for, most_kept = tonumber(ARGV[4]), tonumber(ARGV[5])
 
 if not passes_fence(fence) then return redis.status_reply('NOTLEADER') end
 
 local LONGEST_NAME = 100
-
--- Whether a letter is spared. `fields` has names and values in turn, and the order of the names shows the format:
---   from the stream   format 1 ends with `attempts` and `error`; later formats end with `group` and `error`
---   a delayed task    it starts with `delayed`; only later formats have `format` next
-local function is_spared(fields)
-  local last_name = fields[#fields - 1]
-  if not spares or last_name ~= 'error' then return false end
-
-  local name_before_error = fields[#fields - 3]
-  if name_before_error == 'attempts' then return true end
-  if name_before_error == 'group' then return false end
-  local first_name, second_name = fields[1], fields[3]
-  return first_name == 'delayed' and second_name ~= 'format'
-end
 
 -- Calls `visit(id, fields)` for one batch of the letters after an id. Returns whether the batch was full.
 -- `upper_bound()` returns the end of the range. It is a function because a visit can change that end.
@@ -70,14 +51,7 @@ local function deletion_bound()
   return too_old
 end
 
--- Lists a letter for deletion, unless it is spared.
 local function plan_deletion(id, fields)
-  if is_spared(fields) then
-    -- The next call starts after this letter.
-    skip_to = id
-    return
-  end
-
   local json = value_of(fields, 'payload') or value_of(fields, 'delayed') or ''
   local task_id = letters.task(id, fields)
   table.insert(ids, id)
@@ -85,9 +59,9 @@ local function plan_deletion(id, fields)
   table.insert(indexed, index_member(task_id, id))
 end
 
-local has_more = scan(skip_to, deletion_bound, plan_deletion)
+local has_more = scan('0-0', deletion_bound, plan_deletion)
 if #ids > 0 then
   redis.call('XDEL', dead, unpack(ids))
   redis.pcall('ZREM', index, unpack(indexed))
 end
-return {has_more and 1 or 0, names, skip_to}
+return {has_more and 1 or 0, names}

@@ -16,8 +16,8 @@ use crate::election::Leader;
 use crate::lua::constants::{NEVER_DUE_SCORE, OPEN_BATCH_LASTS_MS, PAUSED_SCORE, SEALED_BATCH_LASTS_MS};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    CRASHES, HistorySpan, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, Retention,
-    Stats, StoredSchedules, TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
+    CRASHES, HistorySpan, IdleBatch, NAMED_SUSPECTS, NEW_DEAD_LETTER, QueueDetails, QueueSnapshot, Stats,
+    StoredSchedules, TaskInfo, TaskQuery, TaskState, WaitingSet, due_time,
 };
 use crate::runner::store::reply::parse_id;
 use crate::runner::store::{DelayedSet, Registry, Script, Session, is_denied, script};
@@ -57,7 +57,7 @@ impl InspectionStore<'_> {
         leader: Option<Leader>,
     ) -> Result<QueueSnapshot, Error> {
         let stats = self.session.stats().read_with(registry, leader)?;
-        let has_own_retention = registry.retention(&stats.queue).is_some_and(|it| it != Retention::DEFAULT);
+        let has_own_retention = registry.retention(&stats.queue).is_some();
         let mut details =
             QueueDetails { now: registry.read_at(), has_own_retention, ..QueueDetails::default() };
 

@@ -41,8 +41,9 @@ struct RegisteredOptions {
     reclaim_delay_ms: u64,
     dead_max_age_ms: Option<u64>,
     dead_max_count: Option<u64>,
-    /// Dead letters in the oldest storage format are exempt from these two limits.
-    spares_format_1: bool,
+    /// Nobody has set these two limits, so they do not apply. Formats up to 16 store some all the same.
+    #[serde(rename = "spares_format_1")]
+    has_no_retention: bool,
     /// For how many ms results are kept, by the task's name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     results: BTreeMap<String, u64>,
@@ -80,7 +81,6 @@ impl Registry {
         queue.finished = options.finished.map(|(max_age_ms, max_count)| Retention {
             max_age: max_age_ms.map(Duration::from_millis),
             max_count,
-            ..Retention::unlimited()
         });
         Some(queue)
     }
@@ -121,15 +121,11 @@ impl Registry {
         self.queues.is_empty()
     }
 
-    /// The retention of a queue's dead letters, as its runners have registered it. `None` if no runner ever served it.
+    /// The retention of a queue's dead letters, if its runners have registered one.
     pub(crate) fn retention(&self, name: &str) -> Option<Retention> {
-        let options = self.queues.get(name)?.options.as_ref()?;
-        Some(Retention {
-            max_age: options.dead_max_age_ms.map(Duration::from_millis),
-            // Formats up to 15 store the default with a count that nobody had asked for.
-            max_count: options.dead_max_count.filter(|_| !options.spares_format_1),
-            spares_format_1: options.spares_format_1,
-        })
+        let options = self.queues.get(name)?.options.as_ref().filter(|options| !options.has_no_retention)?;
+        let max_age = options.dead_max_age_ms.map(Duration::from_millis);
+        Some(Retention { max_age, max_count: options.dead_max_count })
     }
 
     /// How long ago a runner or client last renewed a queue.
@@ -183,7 +179,7 @@ impl RegisteredQueue {
 
 impl RegisteredOptions {
     fn new(queue: &Queue, settings: &Settings) -> Self {
-        let dead_letters = settings.retention;
+        let dead_letters = settings.retention.unwrap_or(Retention::unlimited());
         let share = WorkerShare {
             weight: queue.weight,
             is_strict: settings.is_strict,
@@ -194,7 +190,7 @@ impl RegisteredOptions {
             reclaim_delay_ms: millis(queue.reclaim_delay),
             dead_max_age_ms: dead_letters.max_age.map(millis),
             dead_max_count: dead_letters.max_count,
-            spares_format_1: dead_letters.spares_format_1,
+            has_no_retention: settings.retention.is_none(),
             results: queue.results.clone(),
             tasks: queue.tasks.clone(),
             finished: queue.finished.map(|finished| (finished.max_age.map(millis), finished.max_count)),
