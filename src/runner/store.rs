@@ -95,7 +95,7 @@ pub(crate) use schedules::probe::StoredProbe;
 pub(crate) use schedules::run::{ScheduleRun, ScheduleStep};
 pub(crate) use schedules::{SCHEDULES_PER_CALL, SchedulePresence};
 pub(crate) use script::{Script, fits_script, script};
-pub(crate) use session::Session;
+pub(crate) use session::{Eviction, Session};
 pub(crate) use settle::acknowledge::Acknowledged;
 pub(crate) use settle::cancelled::CancelledPass;
 pub(crate) use settle::end_runs::{EndRequest, LastRun, endings_per_call};

@@ -9,11 +9,12 @@ use super::workflow::listener::EndListener;
 use crate::base::{Instant, PerProcess, locked};
 use crate::runner::error::Error;
 use crate::runner::model::{
-    AnyTask, BatchInfo, Cancellation, Completion, DeclaredSchedule, DelayedDraft, PreparedTask, UniqueLock,
+    AnyTask, BatchInfo, Cancellation, Completion, DeclaredSchedule, DelayedDraft, Fingerprint, PreparedTask,
+    UniqueLock,
 };
 use crate::runner::settings::{Queue, Settings};
 use crate::runner::store::{
-    BatchChange, DelayedSet, DueTime, QueueStore, Registry, Session, set_for_plain_tasks,
+    BatchChange, DelayedSet, DueTime, Eviction, QueueStore, Registry, Session, set_for_plain_tasks,
 };
 use crate::runner::threads::StopSignal;
 
@@ -29,8 +30,8 @@ pub(super) struct RedisQueue {
     shared: Arc<SharedByQueues>,
     /// When the queue was last registered.
     registered: Mutex<Option<Instant>>,
-    /// When the server was last found to evict no task.
-    eviction_checked: Mutex<Option<Instant>>,
+    /// When the server was last found to evict no task, and what else it may evict.
+    eviction_checked: Mutex<Option<(Instant, Eviction)>>,
     listener: PerProcess<Arc<EndListener>>,
 }
 
@@ -104,9 +105,16 @@ impl RedisQueue {
             let began = Instant::now();
             let mut tasks = tasks.peekable();
             let has_key = || matches!(tasks.peek(), Some(Ok(task)) if task.fingerprint.is_some());
-            if let Err(error) = self.check_eviction(session, has_key) {
-                return Ok(tasks.map(|task| task.and(Err(error.clone()))).collect());
-            }
+            let eviction = match self.check_eviction(session, has_key) {
+                Ok(eviction) => eviction,
+                Err(error) => return Ok(tasks.map(|task| task.and(Err(error.clone()))).collect()),
+            };
+            let tasks = tasks.map(|mut task| {
+                if let Ok(task) = &mut task {
+                    protect(&mut task.fingerprint, eviction);
+                }
+                task
+            });
             // A task that this one replaces may have a result that only the runners know of.
             let served = if task.limits().coalesces() { self.served_store(session) } else { None };
             let store = served.as_ref().unwrap_or(session.store);
@@ -135,9 +143,10 @@ impl RedisQueue {
 
             let call_limit = self.shared.call_limit;
             let began = Instant::now();
-            let registry = self
-                .check_eviction(session, || dispatch.has_idempotency_key)
-                .and_then(|()| self.registry(session, call_limit.saturating_sub(began.elapsed())));
+            let checked = self.check_eviction(session, || dispatch.has_idempotency_key);
+            let eviction = *checked.as_ref().unwrap_or(&Eviction::Harmless);
+            let registry =
+                checked.and_then(|_| self.registry(session, call_limit.saturating_sub(began.elapsed())));
             // A dispatch with an idempotency key may repeat its call, and gets more time for that.
             let time_allowed = if dispatch.has_idempotency_key { 2 * call_limit } else { call_limit };
             let time_left = time_allowed.saturating_sub(began.elapsed());
@@ -145,7 +154,12 @@ impl RedisQueue {
             let is_only_queue =
                 registry.as_ref().is_ok_and(|registry| registry.names().eq([&*self.store.name]));
             let stores_lock = dispatch.should_store_lock(is_only_queue);
-            let mut drafts = payloads.map(|payload| draft(payload, stores_lock)).peekable();
+            let protected_draft = |payload| -> Result<DelayedDraft, Error> {
+                let mut draft = draft(payload, stores_lock)?;
+                protect(&mut draft.fingerprint, eviction);
+                Ok(draft)
+            };
+            let mut drafts = payloads.map(protected_draft).peekable();
 
             let set = match registry {
                 Ok(registry) => dispatch.delayed_set(&self.store, &registry),
@@ -241,15 +255,21 @@ impl RedisQueue {
     /// Fails if the server may evict what is sent next. One that has passed lately is not asked.
     ///
     /// A dispatch with an idempotency key outlasts one failed call, so this is repeated for it too.
-    fn check_eviction(&self, session: &mut Session<'_>, has_key: impl FnOnce() -> bool) -> Result<(), Error> {
-        if locked(&self.eviction_checked).is_none_or(|at| at.elapsed() >= CHECK_EVICTION_EVERY) {
-            match session.check_eviction() {
-                Err(error) if error.may_pass() && has_key() => session.check_eviction()?,
-                result => result?,
-            }
-            *locked(&self.eviction_checked) = Some(Instant::now());
+    fn check_eviction(
+        &self,
+        session: &mut Session<'_>,
+        has_key: impl FnOnce() -> bool,
+    ) -> Result<Eviction, Error> {
+        let last = *locked(&self.eviction_checked);
+        if let Some((_, eviction)) = last.filter(|(at, _)| at.elapsed() < CHECK_EVICTION_EVERY) {
+            return Ok(eviction);
         }
-        Ok(())
+        let eviction = match session.check_eviction() {
+            Err(error) if error.may_pass() && has_key() => session.check_eviction()?,
+            result => result?,
+        };
+        *locked(&self.eviction_checked) = Some((Instant::now(), eviction));
+        Ok(eviction)
     }
 
     /// The queue's store with the options that its runners have registered, if those can be read quickly.
@@ -296,5 +316,12 @@ impl DelayedDispatch<'_> {
         } else {
             DelayedSet::Own
         }
+    }
+}
+
+/// Lets an idempotency key outlast what the server may evict.
+fn protect(fingerprint: &mut Option<Fingerprint>, eviction: Eviction) {
+    if let Some(fingerprint) = fingerprint {
+        fingerprint.needs_copy = eviction == Eviction::OfExpiringKeys;
     }
 }

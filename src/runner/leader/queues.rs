@@ -78,6 +78,7 @@ impl<'a> QueueChores<'a> {
             chore(now, |state| state.as_mut().prune()),
             chore(now + SAMPLE_DELAY, |state| state.as_mut().sample_depth()),
             chore(now, |state| state.as_mut().sweep_indexes()),
+            chore(now, |state| state.as_mut().delete_ended_keys()),
             chore(now, |state| state.as_mut().end_cancelled()).woken_by(Topic::TaskCancelled),
         ]
     }
@@ -166,6 +167,12 @@ impl<'a> QueueChores<'a> {
 
     fn sweep_indexes(&mut self) -> Result<Instant, ChoreError> {
         self.sweeper.run(&mut self.term)
+    }
+
+    /// Deletes the copies of idempotency keys whose window has ended.
+    fn delete_ended_keys(&mut self) -> Result<Instant, ChoreError> {
+        let has_more = self.term.session.dispatch().delete_ended_copies(&self.term.fence)?;
+        Ok(Instant::now() + if has_more { Duration::ZERO } else { CLEAN_UP_EVERY })
     }
 
     fn end_cancelled(&mut self) -> Result<Instant, ChoreError> {

@@ -33,6 +33,8 @@ pub(crate) struct Fingerprint {
     /// The same without sorting the payload's objects, as formats 4 and 5 stored it. It is only looked up.
     text_digest: [u8; 16],
     pub(crate) window: Duration,
+    /// Whether the server may evict a key that has an expiry.
+    pub(crate) needs_copy: bool,
 }
 
 impl IdempotencyKey {
@@ -62,6 +64,7 @@ impl IdempotencyKey {
             digest: digest(&sort_objects(text, MAX_DEPTH)),
             text_digest: digest(text),
             window: self.window,
+            needs_copy: false,
         }
     }
 }

@@ -191,6 +191,16 @@ impl QueueKeys {
         self.beside_key(&self.stream, format!("sent:{fingerprint}"))
     }
 
+    /// The copy of that key which a server cannot evict.
+    pub(super) fn idempotency_copy(&self, fingerprint: &str) -> String {
+        self.beside_key(&self.stream, format_args!("sent:copy:{fingerprint}"))
+    }
+
+    /// The sorted set of those copies' fingerprints, by the end of their windows in Unix ms.
+    pub(super) fn idempotency_ends(&self) -> String {
+        self.beside_key(&self.stream, "sent:ends")
+    }
+
     /// The hash of the group's queues.
     pub(crate) fn registry(&self) -> String {
         format!("taskrunner:{}:queues", self.group)

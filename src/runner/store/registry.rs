@@ -146,6 +146,8 @@ impl RegistryStore<'_> {
             keys.outbox(),
             keys.schedules(),
             keys.paused(),
+            // Only the leader deletes the copies of idempotency keys.
+            keys.idempotency_ends(),
         ];
 
         // A stream still exists when it is empty.

@@ -14,6 +14,15 @@ use crate::redis::{
 };
 use crate::runner::error::{Error, ErrorKind};
 
+/// What a server that keeps tasks may evict.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Eviction {
+    /// Nothing, or the user accepts it.
+    Harmless,
+    /// Also if it does not say.
+    OfExpiringKeys,
+}
+
 /// One queue, and the connection on which a thread works with it.
 pub(crate) struct Session<'a> {
     pub(crate) store: &'a QueueStore,
@@ -83,19 +92,20 @@ impl Session<'_> {
     }
 
     /// Fails if the stream's server may evict tasks, or does not answer. A server that does not tell its policy passes.
-    pub(crate) fn check_eviction(&mut self) -> Result<(), Error> {
+    pub(crate) fn check_eviction(&mut self) -> Result<Eviction, Error> {
         if self.store.redis.endpoint().is_ephemeral() {
-            return Ok(());
+            return Ok(Eviction::Harmless);
         }
         let info: String = match self.query(&self.keys.stream, cmd("INFO").arg("memory")) {
             Ok(info) => info,
-            Err(error) if error.outcome() == Outcome::Refused => return Ok(()),
+            Err(error) if error.outcome() == Outcome::Refused => return Ok(Eviction::OfExpiringKeys),
             Err(error) => {
                 let action = format!("reach queue {:?}", self.store.name);
                 return Err(Error::call(action, error.with_outcome(Outcome::NotSent)));
             }
         };
-        match Info::parse(&info).eviction_policy() {
+        let info = Info::parse(&info);
+        match info.eviction_policy() {
             Some(policy) if !evicts_only_expiring_keys(policy) => Err(Error::new(
                 ErrorKind::Permanent,
                 format!(
@@ -103,7 +113,8 @@ impl Session<'_> {
                      after moving any cache to another server"
                 ),
             )),
-            _ => Ok(()),
+            None if info.text("maxmemory_policy").is_some() => Ok(Eviction::Harmless),
+            _ => Ok(Eviction::OfExpiringKeys),
         }
     }
 

@@ -90,6 +90,99 @@ fn a_key_outlasts_its_task_and_ends_with_its_window() {
     });
 }
 
+/// Lets the server evict keys that have an expiry. Returns a URL that does not accept that.
+fn make_volatile(server: &Server, url: &str) -> String {
+    server.command(&["CONFIG", "SET", "maxmemory", "1gb"]);
+    server.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+    url.replace("?ephemeral=true", "")
+}
+
+/// Deletes what such a server could evict.
+fn evict(server: &Server) {
+    for key in server.command(&["KEYS", "*"]).list() {
+        if server.command(&["PTTL", key.text()]).int() > 0 {
+            server.command(&["DEL", key.text()]);
+        }
+    }
+}
+
+fn copies(server: &Server) -> usize {
+    server.command(&["KEYS", "*:sent:copy:*"]).list().len()
+}
+
+#[test]
+fn a_key_survives_eviction() {
+    on_server_and_cluster(|server, url| {
+        let client = client_at(&make_volatile(server, url));
+        for task in kinds() {
+            let first = keyed(&task, &client, "a").send(&1)?;
+            let delayed = keyed(&task, &client, "b").delay(HOUR).send(&2)?;
+            evict(server);
+            assert_eq!(keyed(&task, &client, "a").send(&1)?, first);
+            assert_eq!(keyed(&task, &client, "b").delay(HOUR).send(&2)?, delayed);
+        }
+        assert_eq!(stored(&client), 2 * kinds().len() as u64);
+        Ok(())
+    });
+}
+
+#[test]
+fn a_key_survives_eviction_under_the_minimal_acl_of_a_producer() -> TaskResult {
+    let server = Server::start();
+    make_volatile(&server, "");
+    // Without INFO, it cannot rule eviction out.
+    let rights = "on >app ~* &* +eval +xadd +set +del +time +zadd +zrem +publish";
+    server.command(&[&["ACL", "SETUSER", "app"][..], &Vec::from_iter(rights.split(' '))].concat());
+    let (client, task) = (client_at(&format!("redis://app:app@{}", server.address())), &kinds()[0]);
+
+    let first = keyed(task, &client, "a").send(&1)?;
+    evict(&server);
+    assert_eq!(keyed(task, &client, "a").send(&1)?, first);
+    Ok(())
+}
+
+#[test]
+fn a_server_that_evicts_nothing_gets_no_copies() -> TaskResult {
+    let server = Server::start();
+    keyed(&kinds()[0], &client_at(&server.plain_url()), "a").send(&1)?;
+    assert_eq!(server.command(&["KEYS", "*:sent:*"]).list().len(), 1);
+    Ok(())
+}
+
+#[test]
+fn a_copy_counts_only_within_its_window_and_the_leader_then_deletes_it() {
+    const MANY: u32 = 1200;
+    on_server_and_cluster(|server, url| {
+        let (client, task) = (client_at(&make_volatile(server, url)), &kinds()[0]);
+        let short = task.prepare(&client).idempotency_key("a", Duration::from_secs(1));
+        let first = short.send(&0)?;
+        short.send_many(1..=MANY).into_iter().try_for_each(|sent| sent.map(drop))?;
+        assert_eq!(copies(server), 1 + MANY as usize);
+        wait_until(|| server.command(&["KEYS", "*:sent:[A-Z2-7]*"]).list().is_empty());
+
+        // This begins another window, whose copy has to stay.
+        assert_ne!(keyed(task, &client, "a").send(&0)?, first);
+        let _leader = runner_at(url).task(task, |_: &Context, _| TaskResult::Ok(())).start()?;
+        wait_until(|| copies(server) == 1);
+        Ok(())
+    });
+}
+
+#[test]
+fn forgetting_a_group_lets_its_copies_expire() -> TaskResult {
+    let server = Server::start();
+    let client = client_at(&make_volatile(&server, &server.url()));
+    client.cancel(keyed(&kinds()[0], &client, "a").send(&1)?.id())?;
+
+    let forget =
+        harness::command_line::taskrunner(&["forget", "--group", "g", "--redis", &server.url()]).output()?;
+    assert!(forget.status.success(), "{forget:?}");
+    assert_eq!(copies(&server), 1);
+    evict(&server);
+    assert_eq!(server.command(&["KEYS", "*:sent:*"]).list(), []);
+    Ok(())
+}
+
 #[test]
 fn a_dispatch_that_was_refused_does_not_use_up_its_key() {
     on_server_and_cluster(|server, url| {

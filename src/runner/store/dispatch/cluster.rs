@@ -123,9 +123,8 @@ impl UniqueDispatch<'_> {
         let open = Vec::from_iter(open(members).filter(|member| member.prepared.fingerprint.is_some()));
         let fingerprints = Vec::from_iter(open.iter().map(|member| member.prepared.fingerprint));
         let script = |fingerprints: &[_], _: Option<&str>| {
-            // An idempotency key has two keys in Redis: its own, and the one that formats 4 and 5 stored.
             let (idempotency_keys, _) = keys.idempotency_keys([fingerprints[0]]);
-            RECALL.eval(&[&idempotency_keys[0], &idempotency_keys[1]])
+            RECALL.eval(&[&idempotency_keys[0], &idempotency_keys[1], &idempotency_keys[2]])
         };
 
         // A lookup needs what a dispatch does: a repeat while its outcome is unknown, and the replicas to have the earlier task.

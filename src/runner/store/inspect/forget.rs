@@ -21,7 +21,8 @@ impl InspectionStore<'_> {
         let Session { store, keys, .. } = self.session;
         let mut records = Vec::new();
         for queue in self.session.registry().read()?.queues().chain([store.options.clone()]) {
-            let keys = &store.sibling(&queue)?.keys;
+            let sibling = store.sibling(&queue)?;
+            let keys = &sibling.keys;
             self.forget_schedules(&keys.schedules())?;
             // A user of declared schedules needs no permission for the keys of stored ones.
             if let Err(error) = self.forget_moves(&keys.stored_schedules())
@@ -33,6 +34,7 @@ impl InspectionStore<'_> {
             self.session
                 .send(&keys.stream, &expiring)
                 .map_err(|error| Error::call(format!("let {:?} expire", keys.records()), error))?;
+            self.session.for_queue(&sibling).dispatch().let_copies_expire()?;
             records.extend([
                 keys.declarations(),
                 keys.paused(),
