@@ -203,8 +203,8 @@ impl Builder {
     /// Dispatches a task on a [`Schedule`], once in the whole group, whichever instances run. For schedules that come and go
     /// while the program runs, use [`Client::set_schedule`](super::Client::set_schedule) instead.
     ///
-    /// The task must be [added](Self::task) or [declared](Self::declare) here, too, with all its options: only its name counts
-    /// here. If it has several schedules, give each a [name](Schedule::name).
+    /// The task must be [added](Self::task) or [declared](Self::declare) here, too. Its options can stand there or here, and
+    /// [`start`](Self::start) fails if they conflict. If it has several schedules, give each a [name](Schedule::name).
     ///
     /// A schedule runs while any live instance declares it. If their definitions differ, that of the instance that
     /// started last applies. The previous one returns when that instance stops, or up to 25 s after it crashes.

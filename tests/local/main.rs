@@ -5,6 +5,7 @@
 #[cfg(target_os = "linux")]
 mod abandoned_attempts;
 mod bad_input;
+mod bare_names;
 mod callbacks;
 mod command_line;
 mod contract;

@@ -53,7 +53,7 @@ fn a_task_that_would_wait_for_ever_fails_the_test() -> TaskResult {
         client.run_all()
     };
     let error = |builder| run(builder).expect_err("it cannot run").to_string();
-    assert!(error(builder().task("mail", mail)).contains("add it with add_queue()"));
+    assert!(error(builder().add_queue("other").task("mail", mail)).contains("add it with add_queue()"));
     assert!(error(builder().add_queue("orders")).contains("task \"mail\" has no handler"));
     assert_eq!(run(builder().add_queue(Queue::named("orders").weight(0)).declare("mail"))?, 1);
     let endless = |context: &Context, _: u32| context.then(order(), &1);

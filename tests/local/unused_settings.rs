@@ -12,10 +12,6 @@ const HOUR: Duration = Duration::from_secs(3600);
 /// Nothing connects to it.
 const URL: &str = "redis://127.0.0.1:1";
 
-fn succeeds(_: &Context, (): ()) -> TaskResult {
-    Ok(())
-}
-
 /// Checks that each text is in one warning, and that there is no other. Then forgets them.
 #[track_caller]
 fn expect_warnings(logged: &Logged, texts: &[&str]) {
@@ -97,96 +93,14 @@ fn an_observer_warns_of_the_functions_that_it_never_calls() {
 }
 
 #[test]
-fn a_name_in_a_workflow_lacks_its_declared_options_and_that_is_logged_once() {
+fn a_function_that_a_scheduled_task_has_replaced_is_logged_once() {
     in_own_process(|| {
-        let logged = warnings();
-        let unique = |name: &str| Task::<()>::new(name).unique(HOUR);
-        let client = TaskRunner::builder(URL, "shop")
-            .add_queue("bulk")
-            .task("first", move |context: &Context, (): ()| {
-                context.then::<(), ()>("next", &())?;
-                context.then::<(), ()>("next", &())?;
-                context.then::<(), ()>("plain", &())?;
-                context.then(unique("typed"), &())
-            })
-            .task(unique("next"), succeeds)
-            .task(unique("typed"), succeeds)
-            .task(Task::new("plain").retries(1), succeeds)
-            .task(Task::new("member").queue("bulk"), succeeds)
-            .task(Task::new("final").queue("bulk"), succeeds)
-            .for_test()
-            .expect("valid options");
-
-        client.dispatch("first", &()).expect("it is dispatched");
-        assert_eq!(client.run_all().expect("they succeed"), 5, "the duplicate runs too");
-        expect_warnings(logged, &["\"next\": it is declared with unique()"]);
-
-        let mut batch = client.batch::<(), ()>("final", &()).expect("it opens");
-        batch.add::<(), ()>("member", &()).expect("it is added");
-        batch.seal().expect("it is sealed");
-        expect_warnings(
-            logged,
-            &["\"member\": it is declared with queue()", "\"final\": it is declared with queue()"],
-        );
-    });
-}
-
-#[test]
-fn options_that_only_periodic_is_given_are_logged() {
-    in_own_process(|| {
-        let logged = warnings();
-        let plain = || Task::<()>::new("report");
-        let builder = || TaskRunner::builder(URL, "shop").add_queue("bulk").add_queue("mail");
-        let schedule = |builder: Builder, given: &Task<()>| {
-            builder.periodic(given, &(), Schedule::every(HOUR)).for_test().expect("valid options");
-        };
-        let cases = [
-            ("unique", plain(), plain().unique(HOUR)),
-            ("unique", plain().unique(2 * HOUR), plain().unique(HOUR)),
-            ("unique_by", plain().unique(HOUR), plain().unique_by(HOUR, |()| String::new())),
-            ("queue", plain().queue("mail"), plain().queue("bulk")),
-            ("reservation_timeout", plain(), plain().reservation_timeout(HOUR)),
-            ("retries", plain(), plain().retries(0)),
-            ("backoff", plain(), plain().backoff(|_| HOUR)),
-            ("timeout", plain(), plain().timeout(HOUR)),
-            ("concurrency", plain().concurrency(2), plain().concurrency(1)),
-            ("coalesce_by", plain(), plain().coalesce_by(|()| "all".to_owned())),
-        ];
-        for (setter, declared, given) in cases {
-            schedule(builder().task(declared, succeeds), &given);
-            expect_warnings(logged, &[&format!("periodic() ignores {setter}(),")]);
-
-            schedule(builder().task(&given, succeeds), &given);
-            schedule(builder().task(&given, succeeds), &plain());
-            expect_warnings(logged, &[]);
-        }
-
-        // The instances that run the task have their own retries.
-        schedule(builder().declare("report"), &plain().retries(0));
-        expect_warnings(logged, &[]);
-    });
-}
-
-#[test]
-fn options_that_a_stored_schedule_loses_are_logged_once() {
-    in_own_process(|| {
-        let logged = warnings();
-        let plain = || Task::<()>::new("report");
-        let builder = TaskRunner::builder(URL, "shop").declare(plain().queue("mail"));
-        let client = builder.for_test().expect("valid options");
-        let set =
-            |task: Task<()>| client.set_schedule(task, &(), Schedule::every(HOUR)).expect("it is stored");
-
-        set(plain());
-        set(plain().queue("mail").retries(0));
-        set(Task::new("undeclared").unique(HOUR));
-        expect_warnings(logged, &[]);
-
+        let (logged, client) = (warnings(), TestClient::new());
         for _ in 0..2 {
-            set(plain().queue("bulk").unique(HOUR));
-            set(Task::new("undeclared").unique_by(HOUR, |()| String::new()).unique(HOUR));
+            let task = Task::<()>::new("report").unique_by(HOUR, |()| String::new()).unique(HOUR);
+            client.set_schedule(task, &(), Schedule::every(HOUR)).expect("it is stored");
         }
-        expect_warnings(logged, &["set_schedule() ignores queue() and unique(),", "unique() replaces"]);
+        expect_warnings(logged, &["unique() replaces"]);
     });
 }
 

@@ -159,6 +159,7 @@ impl Builder {
         self.settings.check()?;
         self.settings.check_connections("max_client_connections")?;
         self.settings.check_queues(&self.group)?;
+        self.define_bare_names();
         let known = || self.handlers.iter().map(|handler| &handler.task).chain(&self.declared);
         let kept = known().map(|task| (task.name().to_string(), task.result_ms()));
         let results = BTreeMap::from_iter(kept.filter(|(_, ms)| *ms > 0));
@@ -174,8 +175,27 @@ impl Builder {
         let tasks = Arc::new(by_name(known().cloned())?);
         let stores = self.settings.queues().map(|queue| store.sibling(queue).map(Arc::new));
         let stores = stores.collect::<Result<Vec<_>, _>>()?;
+        if self.settings.added_queues.is_empty() && self.settings.queue.is_own(&self.group) {
+            refuse_unserved_tasks(&self.handlers, &stores)?;
+        }
         let schedules = declare(std::mem::take(&mut self.periodic), &tasks, &self.handlers, &stores)?;
         Ok(CheckedOptions { redis, store, stores, tasks, schedules })
+    }
+
+    /// Gives each task that was added or declared by a bare name the definition that this builder has elsewhere.
+    fn define_bare_names(&mut self) {
+        for handler in self.handlers.iter_mut().filter(|handler| handler.task.is_bare()) {
+            let defines_it = |task: &AnyTask| task.name() == handler.task.name() && !task.is_bare();
+            if let Some(position) = self.declared.iter().position(defines_it) {
+                handler.task = self.declared.remove(position);
+            }
+        }
+        for (given, ..) in &self.periodic {
+            let known = self.handlers.iter_mut().map(|handler| &mut handler.task).chain(&mut self.declared);
+            for task in known.filter(|task| task.name() == given.name() && task.is_bare()) {
+                task.clone_from(given);
+            }
+        }
     }
 }
 
@@ -367,9 +387,9 @@ fn declare(
             ignored.extend(given.worker_options_lost_to(task));
         }
         if let Some(options) = list_setters(&ignored) {
-            crate::base::log::warn!(
-                "task {name:?}: periodic() ignores {options}, since it uses only the name; set that in task() or declare()"
-            );
+            return Err(Error::options(format!(
+                "periodic() has got task {name:?} with another {options} than it has elsewhere; pass the same task, or only its name"
+            )));
         }
 
         let payload = payload?;
@@ -433,17 +453,37 @@ fn monitored_queues(
     Ok(monitored)
 }
 
-/// Warns of handlers whose queue is not configured here, which is usually a typo or a missing `add_queue`.
-fn warn_of_unserved_tasks(handlers: &[Handler], stores: &[Arc<QueueStore>]) -> Result<(), Error> {
+/// Each handler whose queue is not configured here, by its task's name and with that queue's.
+fn unserved_tasks<'a>(
+    handlers: &'a [Handler],
+    stores: &[Arc<QueueStore>],
+) -> Result<Vec<(&'a str, Arc<str>)>, Error> {
+    let mut unserved = Vec::new();
     for Handler { task, .. } in handlers {
-        let queue = &store_of(task, stores)?.name;
-        if stores.iter().all(|store| store.name != *queue) {
-            crate::base::log::warn!(
-                "task {:?} goes to queue {queue:?}, which this instance does not serve; add it with add_queue(), with \
-                 weight 0 if only other instances should serve it",
-                task.name(),
-            );
+        let queue = Arc::clone(&store_of(task, stores)?.name);
+        if stores.iter().all(|store| store.name != queue) {
+            unserved.push((&**task.name(), queue));
         }
+    }
+    Ok(unserved)
+}
+
+/// For a runner that names no queue, and so has not chosen to leave any to other instances.
+fn refuse_unserved_tasks(handlers: &[Handler], stores: &[Arc<QueueStore>]) -> Result<(), Error> {
+    let Some((task, queue)) = unserved_tasks(handlers, stores)?.into_iter().next() else { return Ok(()) };
+    Err(Error::options(format!(
+        "task {task:?} goes to queue {queue:?}, which this runner does not serve; add .add_queue({queue:?}) to its builder, or \
+         .add_queue(Queue::named({queue:?}).weight(0)) if only other instances should serve it"
+    )))
+}
+
+/// For a runner that has chosen its queues. It may be a typo or a missing `add_queue`.
+fn warn_of_unserved_tasks(handlers: &[Handler], stores: &[Arc<QueueStore>]) -> Result<(), Error> {
+    for (task, queue) in unserved_tasks(handlers, stores)? {
+        crate::base::log::warn!(
+            "task {task:?} goes to queue {queue:?}, which this instance does not serve; add it with add_queue(), with \
+             weight 0 if only other instances should serve it"
+        );
     }
     Ok(())
 }

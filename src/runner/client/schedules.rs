@@ -26,8 +26,8 @@ impl Client {
     /// It replaces the group's stored schedule of that name. Setting the same one again changes nothing, so repeat the call
     /// after an error. A schedule without a [name](Schedule::name) gets its task's, and fails if the stored one has another task or payload.
     ///
-    /// If this client has declared a task of the same name, that task's options apply, and the log warns once if you
-    /// pass another queue or uniqueness. The task's queue and uniqueness are
+    /// If this client has declared a task of the same name, that task's options apply, and another queue or
+    /// uniqueness is refused. The task's queue and uniqueness are
     /// stored with the schedule, so set it again after you change them. In another queue, it is unpaused and
     /// [does not catch up](crate::guide::periodic#changing-a-schedule).
     /// Such a move is not atomic: after an error or a cluster's failover, it can be in neither queue or in both until you set it again.
@@ -77,7 +77,7 @@ impl Client {
         payload: &(impl Serialize + ?Sized),
         schedule: Schedule,
     ) -> Result<(), Error> {
-        let task = self.task_to_schedule(task.into());
+        let task = self.task_to_schedule(task.into())?;
         task.check()?;
         let payload = to_json(task.name(), payload)?;
         // Without a usable key, every run would fail.

@@ -1,34 +1,28 @@
-//! Warnings about a task's options that have no effect.
+//! Which definition of a task applies, and what to do about options that would have no effect.
 
 use super::handle::Client;
 use crate::base::log::{self, WarnOnce};
+use crate::runner::error::Error;
 use crate::runner::model::{AnyTask, list_setters};
 
 impl Client {
-    /// Warns if a follow-up or a batch gets a task without its declared options. Unlike `dispatch`, they do not look a name up.
-    pub(super) fn warn_of_ignored_options(&self, task: &AnyTask) {
-        let Some(declared) = self.declared(task.name()) else { return };
-        if let Some(options) = list_setters(&declared.options_missing_from(task, self.queue_name())) {
-            let warning = format!(
-                "it is declared with {options}, but then() and batches use only the options that they are given; \
-                 pass them the declared Task instead of its name"
-            );
-            warn_once(task, &warning);
-        }
+    /// The declared task for a bare name, and otherwise the given one.
+    pub(super) fn definition_of<'a>(&'a self, given: &'a AnyTask) -> &'a AnyTask {
+        self.declared(given.name()).filter(|_| given.is_bare()).unwrap_or(given)
     }
 
-    /// The task whose options a stored schedule gets: the declared one of that name, or else the given one. Warns of the
-    /// given options that have no effect.
-    pub(super) fn task_to_schedule(&self, given: AnyTask) -> AnyTask {
+    /// The task whose options a stored schedule gets: the declared one of that name, or else the given one. Fails if the
+    /// given options would have no effect.
+    pub(super) fn task_to_schedule(&self, given: AnyTask) -> Result<AnyTask, Error> {
         warn_of_replaced_functions(&given);
-        let Some(declared) = self.declared(given.name()) else { return given };
-        if let Some(options) = list_setters(&given.schedule_options_lost_to(declared, self.queue_name())) {
-            let warning = format!(
-                "set_schedule() ignores {options}, since the declared task's options apply; set that in task() or declare()"
-            );
-            warn_once(&given, &warning);
+        let Some(declared) = self.declared(given.name()).filter(|it| !it.is_bare()) else { return Ok(given) };
+        match list_setters(&given.schedule_options_lost_to(declared, self.queue_name())) {
+            Some(options) => Err(Error::options(format!(
+                "set_schedule() has got task {:?} with another {options} than it is declared with; pass the declared task or its name",
+                given.name(),
+            ))),
+            None => Ok(declared.clone()),
         }
-        declared.clone()
     }
 }
 

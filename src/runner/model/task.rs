@@ -34,7 +34,7 @@ const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// A kind of task: its name, the type of its payload, and options such as retries.
 ///
 /// The programs that dispatch it and the instances that run it need the same definition, so put it where both can use it.
-/// Where a method asks for a task, its name is enough if it has the default options.
+/// Where a method asks for a task, its name stands for the definition that this runner or client knows, or else for the default options.
 ///
 /// # Examples
 ///
@@ -253,7 +253,7 @@ impl<P> Task<P> {
     }
 
     /// The [name](crate::runner::Queue::named) of the queue to which this task is dispatched. Some instance has to
-    /// [serve](crate::runner::Builder::add_queue) it.
+    /// [serve](crate::runner::Builder::add_queue) it. A runner that has a handler for the task, and names no queue, fails to start.
     ///
     /// Defaults to the main queue of the client or runner that dispatches it.
     ///

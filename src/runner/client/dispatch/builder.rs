@@ -124,7 +124,7 @@ impl<'a, T> Dispatch<'a, T> {
         self
     }
 
-    pub(super) fn new(client: &'a Client, task: Result<AnyTask, Error>) -> Self {
+    pub(in crate::runner::client) fn new(client: &'a Client, task: Result<AnyTask, Error>) -> Self {
         Self { client, task, options: SendOptions::default(), due: None, kind: PhantomData }
     }
 

@@ -105,8 +105,7 @@ impl Batch {
     /// Dispatches a member, like [`Task::dispatch`], and returns its id. For many members of one task,
     /// [`add_many`](Self::add_many) needs fewer round trips.
     ///
-    /// Pass the [`Task`] itself. A bare name has the default options, and the log warns once if that loses the declared queue
-    /// or uniqueness.
+    /// A bare name stands for the task that this client has declared, and otherwise has the default options.
     ///
     /// # Errors
     ///
@@ -243,7 +242,7 @@ impl Batch {
         if self.stage != BatchStage::Open {
             return Err(self.closed());
         }
-        self.client.warn_of_ignored_options(task);
+        let task = self.client.definition_of(task);
         let dispatcher = Dispatcher::new(&self.client, task, &self.options)?;
 
         self.process = process_id();
@@ -411,9 +410,8 @@ impl Client {
         P: Borrow<B>,
         B: Serialize + ?Sized,
     {
-        let final_task = final_task.into();
-        self.warn_of_ignored_options(final_task.as_ref());
-        final_task.prepare(self).batch(payload)
+        let final_task = self.definition_of(final_task.into().as_ref()).clone();
+        Dispatch::<Task<P>>::new(self, Ok(final_task)).batch(payload)
     }
 
     /// Cancels a batch's members, in all queues. Running ones are asked to stop, and the group's leader ends the others

@@ -28,8 +28,7 @@ impl Context {
     /// The follow-up inherits this task's headers and joins its batch. It goes to [its own queue](Task::queue), or else
     /// to the runner's main queue. A unique one is dropped if another task holds its lock by then.
     ///
-    /// Pass the [`Task`] itself. A bare name has the default options, and the log warns once if that loses the declared queue
-    /// or uniqueness.
+    /// A bare name stands for the task that this runner has added or declared, and otherwise has the default options.
     ///
     /// A unique task can follow itself. Adding 10,000 follow-ups can block Redis for a few tenths of a second.
     ///
@@ -94,7 +93,7 @@ impl Context {
     }
 
     fn dispatcher<'a>(&'a self, task: &'a AnyTask) -> Result<Dispatcher<'a>, Error> {
-        self.client().warn_of_ignored_options(task);
+        let task = self.client().definition_of(task);
         let (headers, batch) = (self.headers().clone(), self.batch_id().map(str::to_owned));
         Dispatcher::new(self.client(), task, &SendOptions { headers, batch, ..SendOptions::default() })
     }

@@ -1,22 +1,34 @@
 //! Which options of a task are lost when another task of the same name is used in its place.
 //!
-//! Each function returns the setters' names, for a warning. Closures cannot be compared, so any two count as equal.
+//! Each function returns the setters' names, for an error. Closures cannot be compared, so any two count as equal.
 
 use super::{AnyTask, DEFAULT_RETRIES};
 
 impl AnyTask {
-    /// The dispatch options that `used` does not set at all. Naming the `default_queue` changes nothing.
-    pub(crate) fn options_missing_from(&self, used: &Self, default_queue: &str) -> Vec<&'static str> {
-        let is_elsewhere = self.queue().is_some_and(|queue| queue != default_queue);
-        lost([
-            ("queue", is_elsewhere && used.queue.is_none()),
-            (self.unique_setter(), self.is_unique() && !used.is_unique()),
-            ("coalesce_by", self.limits.coalesces() && !used.limits.coalesces()),
-            (
-                "reservation_timeout",
-                !self.reservation_timeout.is_zero() && used.reservation_timeout.is_zero(),
-            ),
-        ])
+    /// Whether it is only a name, which declares nothing.
+    pub(crate) fn is_bare(&self) -> bool {
+        let Self {
+            queue,
+            retries,
+            result_kept_for,
+            backoff,
+            timeout,
+            reservation_timeout,
+            unique,
+            limits,
+            ..
+        } = self;
+        let is_set = [
+            queue.is_some(),
+            result_kept_for.is_some(),
+            backoff.is_some(),
+            timeout.is_some(),
+            unique.is_some(),
+        ];
+        !is_set.contains(&true)
+            && *retries == DEFAULT_RETRIES
+            && reservation_timeout.is_zero()
+            && limits.is_empty()
     }
 
     /// The options that are stored with a schedule, and that `used` lacks or sets differently.
