@@ -71,7 +71,7 @@ use crate::schedule::Schedule;
 /// | serve several queues | [`add_queue`](Self::add_queue), [`queue`](Self::queue), [`strict_priority`](Self::strict_priority) |
 /// | handle failures | [`on_error`](Self::on_error), [`on_dead_letter`](Self::on_dead_letter), [`on_failed_task`](Self::on_failed_task) |
 /// | trace and measure | [`middleware`](Self::middleware), [`on_dispatch`](Self::on_dispatch), [`on_long_queue`](Self::on_long_queue) |
-/// | let tasks finish during a stop | [`interrupt_after`](Self::interrupt_after) |
+/// | choose when a stop asks tasks to end | [`interrupt_after`](Self::interrupt_after) |
 /// | tune the use of Redis | [`call_limit`](Self::call_limit), [`wait_for_replicas`](Self::wait_for_replicas), [`election`](Self::election) |
 ///
 /// The setters accept any value, and [`start`](Builder::start) checks them. A second callback or closure replaces the
@@ -426,9 +426,10 @@ impl Builder {
     /// [asked to end](Context::is_cancelled). They are asked at the latest a second before the grace period ends, or
     /// halfway through one of less than two seconds. So `Duration::MAX` gives them nearly all of it.
     ///
-    /// Defaults to zero: they are asked at once.
+    /// Defaults to half the grace period, and at most 30 s. By default, a run that has
+    /// [saved a checkpoint](Context::save_checkpoint) is asked at once, since the next one continues from there.
     pub fn interrupt_after(mut self, time: Duration) -> Self {
-        self.settings.interrupt_after = time;
+        self.settings.interrupt_after = Some(time);
         self
     }
 }

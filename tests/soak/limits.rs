@@ -49,6 +49,7 @@ fn serves_as_an_instance_if_asked_to() {
     let Some((url, journal)) = child_arguments::<(String, JournalWriter<Note>)>() else { return };
     let starts = journal.clone();
     let builder = TaskRunner::builder(url, "shop")
+        .interrupt_after(Duration::ZERO)
         .queue(Queue::default().reclaim_delay(3 * SECOND))
         .election(|elector| elector.ttl(SECOND))
         .workers(WORKERS)

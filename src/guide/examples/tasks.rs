@@ -17,5 +17,5 @@ pub(crate) fn main() -> Result<(), Box<dyn std::error::Error>> {
     mail.dispatch(&client, "ada@example.com")?;
     mail.dispatch_after(&client, "grace@example.com", Duration::from_secs(1))?;
     signals.recv()?; // Works until a signal arrives.
-    Ok(runner.stop(Duration::from_secs(30))?) // Asks tasks to end, and waits up to 30 s.
+    Ok(runner.stop(Duration::from_secs(30))?) // Waits up to 30 s for running tasks.
 }

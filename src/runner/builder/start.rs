@@ -268,7 +268,8 @@ impl SharedParts {
             queue: Arc::clone(&queue.store.name),
             client: client.clone(),
             elector: Some(Arc::clone(&elector)),
-            stopping: Arc::clone(&interrupting),
+            interrupting: Arc::clone(&interrupting),
+            interrupting_resumable: Arc::default(),
         };
         let scopes = queues.iter().map(scope).map(Arc::new).collect();
         let counters = TaskCounters {

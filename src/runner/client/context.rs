@@ -97,7 +97,10 @@ pub(crate) struct TaskScope {
     pub(crate) client: Client,
     /// There is none in a test.
     pub(crate) elector: Option<Arc<Elector>>,
-    pub(crate) stopping: Arc<StopSignal>,
+    /// A stop asks all runs to end.
+    pub(crate) interrupting: Arc<StopSignal>,
+    /// It asks those that have saved a checkpoint.
+    pub(crate) interrupting_resumable: Arc<StopSignal>,
 }
 
 /// # About this run
@@ -276,7 +279,7 @@ impl Context {
     ///
     /// - [`Cancelled`](ErrorKind::Cancelled) if the task was cancelled, or another instance has taken it over.
     /// - [`Overrun`](ErrorKind::Overrun) if the task has timed out.
-    /// - [`Stopped`](ErrorKind::Stopped) if the task runner is being stopped.
+    /// - [`Stopped`](ErrorKind::Stopped) if a stop of the task runner asks it to end.
     ///
     /// # Examples
     ///
@@ -297,9 +300,10 @@ impl Context {
     ///
     /// - somebody has [cancelled](crate::runner::Client::cancel) it: then it is never tried again, whatever it returns;
     /// - its [timeout](crate::runner::Task::timeout) has ended: it is tried again, up to its retries;
-    /// - the task runner is being stopped: another instance runs it at once, and no attempt is used;
-    /// - another instance has taken the task over, or soon may: no heartbeat has reached Redis for nine tenths of the
-    ///   [reclaim delay](crate::runner::Queue::reclaim_delay). That uses no attempt either.
+    /// - a [stop](crate::runner::TaskRunner::stop) waits no longer: another instance runs it at once, and no attempt is used;
+    /// - another instance has taken the task over. That uses no attempt either;
+    /// - it is unique or has a concurrency limit, and another instance may soon take it over: no heartbeat has reached Redis for nine
+    ///   tenths of the [reclaim delay](crate::runner::Queue::reclaim_delay).
     ///
     /// # Examples
     ///
@@ -436,7 +440,8 @@ impl Context {
         if self.run().deadline().is_some_and(|deadline| deadline <= Instant::now()) {
             return Err(Error::new(ErrorKind::Overrun, "the task's timeout has ended"));
         }
-        if self.scope.stopping.is_set() {
+        let TaskScope { interrupting, interrupting_resumable, .. } = &*self.scope;
+        if interrupting.is_set() || (self.run().is_resumable() && interrupting_resumable.is_set()) {
             return Err(Error::new(ErrorKind::Stopped, "the task runner is being stopped"));
         }
         Ok(())

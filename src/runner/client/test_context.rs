@@ -41,7 +41,13 @@ impl Context {
         entry.begin(TaskRun::new(task.name(), Instant::now(), task.timeout()));
         let client = Client::for_test(Arc::default(), "test", &Settings::default(), Arc::default());
         let queue = task.queue().unwrap_or(client.queue_name()).into();
-        let scope = Arc::new(TaskScope { queue, client, elector: None, stopping: Arc::default() });
+        let scope = Arc::new(TaskScope {
+            queue,
+            client,
+            elector: None,
+            interrupting: Arc::default(),
+            interrupting_resumable: Arc::default(),
+        });
         let workflow = RunWorkflow {
             test: Some(Box::default()),
             test_retries: task.retries(),

@@ -281,6 +281,11 @@ impl Limits {
         self.all.iter().any(|limit| limit.period.is_some())
     }
 
+    /// Whether a run holds a permit until it ends.
+    pub(crate) fn has_concurrency(&self) -> bool {
+        self.all.iter().any(|limit| limit.period.is_none())
+    }
+
     /// Whether the tasks of a key run one at a time, as they do with coalescing.
     pub(crate) fn orders_by_key(&self) -> bool {
         self.all.iter().any(|limit| limit.position() == 1 && limit.count == 1)

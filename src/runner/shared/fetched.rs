@@ -77,6 +77,10 @@ pub(crate) struct TaskRun {
     pub(crate) timeout: Option<Duration>,
     /// It is the first run of a task with a deadline to start.
     pub(crate) could_expire: bool,
+    /// It holds a lock or a permit, so it must end before another run can take its place.
+    pub(crate) is_exclusive: bool,
+    /// It has saved a checkpoint.
+    is_resumable: AtomicBool,
     /// Wakes the task when it should end. Most tasks never wait for that.
     end: OnceLock<Box<StopSignal>>,
     /// Most tasks report no progress.
@@ -99,6 +103,8 @@ impl TaskRun {
             began,
             timeout,
             could_expire: false,
+            is_exclusive: false,
+            is_resumable: AtomicBool::new(false),
             end: OnceLock::new(),
             progress: OnceLock::new(),
             blocking_calls: OnceLock::new(),
@@ -130,6 +136,15 @@ impl TaskRun {
 
     pub(crate) fn progress(&self) -> MutexGuard<'_, ProgressTracker> {
         locked(self.progress.get_or_init(Box::default))
+    }
+
+    /// Whether it has saved a checkpoint.
+    pub(crate) fn is_resumable(&self) -> bool {
+        self.is_resumable.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn set_resumable(&self) {
+        self.is_resumable.store(true, Ordering::SeqCst);
     }
 
     /// Whether [`FetchedEntry::is_cut_off`] has ever said so.
@@ -418,9 +433,12 @@ impl FetchedEntry {
         self.batch.entries[self.index].run.get()
     }
 
-    /// For how long no other instance takes the entry over, even without another heartbeat. Nobody takes over a deleted entry,
-    /// or one that no server has delivered.
+    /// For how long the run may go on without another heartbeat. Only an exclusive one has to end before it is taken over. Nobody
+    /// takes over a deleted entry, or one that no server has delivered.
     pub(crate) fn time_held(&self) -> Duration {
+        if !self.run().is_some_and(|run| run.is_exclusive) {
+            return Duration::MAX;
+        }
         let deadline = self.batch.confirmation().deadline;
         if deadline == UNCONFIRMED || self.batch.is_deleted(self.index) {
             Duration::MAX
@@ -619,6 +637,15 @@ impl FetchedBatches {
     /// Wakes all tasks that wait.
     pub(crate) fn end_waits(&self) {
         self.all().iter().flat_map(|batch| &batch.entries).for_each(TrackedEntry::end_wait);
+    }
+
+    /// Wakes those that have saved a checkpoint.
+    pub(crate) fn end_resumable_waits(&self) {
+        for fetched in self.running() {
+            if fetched.run().is_some_and(TaskRun::is_resumable) {
+                fetched.batch.entries[fetched.index].end_wait();
+            }
+        }
     }
 
     /// Withdraws the entries of a batch that wait for a worker, so that they are handed back.

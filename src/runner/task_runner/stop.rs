@@ -22,6 +22,8 @@ use crate::runner::worker::upkeep::history;
 const THREAD_END: Duration = Duration::from_millis(500);
 /// How much of the grace period is left, at least, when tasks are asked to end.
 const TIME_TO_RETURN: Duration = Duration::from_secs(1);
+/// For how long tasks go on undisturbed at most, by default.
+const LONGEST_UNDISTURBED: Duration = Duration::from_secs(30);
 
 /// The first call of `stop`, for which later ones wait.
 pub(super) struct StopState {
@@ -54,15 +56,18 @@ impl TaskRunner {
     /// It fetches no more tasks, gives up leadership, and returns fetched tasks that have not begun, for other instances to run
     /// at once. Running tasks are acknowledged as they end. **It does not empty the queue**: waiting tasks stay in Redis.
     ///
-    /// Tasks notice the stop by [`Context::is_cancelled`](crate::runner::Context::is_cancelled), at once unless
-    /// you set [`interrupt_after`](crate::runner::Builder::interrupt_after). If one has noticed it, or returns an error,
+    /// It returns as soon as the running tasks have ended. After half the grace, or 30 s if that is less, it
+    /// [asks them to end](crate::runner::Context::is_cancelled). A run that has saved a checkpoint is asked at once. To choose another time, set
+    /// [`interrupt_after`](crate::runner::Builder::interrupt_after).
+    ///
+    /// If a task has noticed that request, or returns an error during the stop,
     /// another instance runs it at once. One that outlives the grace keeps its thread, and runs again elsewhere after the reclaim delay. Neither uses an
     /// attempt. After the return, nothing is sent for this instance.
     ///
     /// It blocks for the grace, if running tasks and storing their outcomes take that long, or for the elector's
     /// [stop](crate::election::Elector::stop), whichever is longer; and then for at most five
-    /// [call limits](crate::runner::Builder::call_limit) and two seconds. If the server cannot be reached, there is one
-    /// last attempt to acknowledge what is done.
+    /// [call limits](crate::runner::Builder::call_limit) and two seconds. If the server cannot be reached, it keeps trying
+    /// to acknowledge what is done until the grace has ended, and then once more.
     ///
     /// A stop stores the outcome of every finished task, for as long as Redis accepts them and the grace period lasts. To keep
     /// that short, a runner pauses fetching from a queue while 2,500 outcomes of one kind, such as dead letters, wait to be stored.
@@ -101,7 +106,7 @@ impl TaskRunner {
     #[doc(alias = "shutdown", alias = "close")]
     pub fn stop(&self, grace: Duration) -> Result<(), Error> {
         let end = Instant::now() + grace;
-        let undisturbed = self.instance.settings.interrupt_after.min(grace - TIME_TO_RETURN.min(grace / 2));
+        let undisturbed = time_undisturbed(self.instance.settings.interrupt_after, grace);
         let begun = {
             let mut stop = self.stop_state();
             if let Some(result) = &stop.result {
@@ -160,8 +165,10 @@ impl TaskRunner {
         self.instance.store.stop_sharing_errors();
         self.instance.queues.iter().for_each(|queue| queue.fetched.withdraw_all());
         self.instance.close_pool();
-        if settings.interrupt_after.is_zero() {
+        if periods.undisturbed.end() <= Instant::now() {
             self.instance.interrupt_tasks();
+        } else if settings.interrupt_after.is_none() {
+            self.instance.interrupt_resumable_tasks();
         }
         let mut errors = Vec::new();
         let mut stop_tasks = || {
@@ -214,19 +221,21 @@ impl TaskRunner {
         errors.into_iter().next().map_or(Ok(()), Err)
     }
 
-    /// Waits for the settlers while their calls succeed and the grace period lasts, and then for one more attempt. Returns an
-    /// error for each queue that still has outcomes to store.
+    /// Waits for the settlers while the grace period lasts, and then for one more attempt. It does not wait for calls that the
+    /// server refuses for good. Returns an error for each queue that still has outcomes to store.
     fn store_outcomes(&self, grace: &GracePeriod) -> Vec<Error> {
         let Instance { queues, settings, .. } = &*self.instance;
         let began = Instant::now();
-        // The queues share a deadline, since one may have to wait for the flush of another.
-        let deadline = || {
-            let successes = queues.iter().map(|queue| queue.settler.last_success().min(grace.end()));
-            successes.fold(began, Instant::max) + settings.call_limit + LONGEST_PAUSE
+        let deadline = |queue: &QueueState| {
+            // A queue may have to wait for the flush of another.
+            let last_success = queues.iter().map(|it| it.settler.last_success()).fold(began, Instant::max);
+            let last_try = if queue.settler.is_refused() { last_success } else { Instant::NEVER };
+            last_try.min(grace.end()).max(began) + settings.call_limit + LONGEST_PAUSE
         };
 
-        let flush =
-            |queue: &QueueState| (!queue.settler.flush(deadline)).then(|| Self::not_acknowledged(queue));
+        let flush = |queue: &QueueState| {
+            (!queue.settler.flush(|| deadline(queue))).then(|| Self::not_acknowledged(queue))
+        };
         map_in_parallel(queues, &flush).into_iter().flatten().collect()
     }
 
@@ -335,6 +344,14 @@ impl TaskRunner {
     }
 }
 
+/// For how long a stop lets the running tasks go on before it asks them to end.
+fn time_undisturbed(interrupt_after: Option<Duration>, grace: Duration) -> Duration {
+    match interrupt_after {
+        Some(time) => time.min(grace - TIME_TO_RETURN.min(grace / 2)),
+        None => LONGEST_UNDISTURBED.min(grace / 2),
+    }
+}
+
 /// The error if threads still run after a stop has waited for tasks. `is_worker` is whether one of them has called
 /// `stop`.
 fn overrun(threads: usize, busy: u32, is_worker: bool, waited: Duration) -> Option<Error> {
@@ -368,6 +385,15 @@ impl Drop for TaskRunner {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn tasks_get_half_the_grace_and_at_most_30_s_unless_the_user_has_chosen() {
+        let seconds = Duration::from_secs;
+        assert_eq!(time_undisturbed(None, seconds(30)), seconds(15));
+        assert_eq!(time_undisturbed(None, Duration::MAX), seconds(30));
+        assert_eq!(time_undisturbed(Some(seconds(40)), seconds(60)), seconds(40));
+        assert_eq!(time_undisturbed(Some(Duration::MAX), seconds(60)), seconds(59));
+    }
     use servers::{CAP, Server};
 
     #[test]

@@ -210,6 +210,14 @@ impl Instance {
         }
     }
 
+    /// The same for the tasks that have saved a checkpoint, or do so later.
+    pub(crate) fn interrupt_resumable_tasks(&self) {
+        for (scope, queue) in self.scopes.iter().zip(&self.queues) {
+            scope.interrupting_resumable.set();
+            queue.fetched.end_resumable_waits();
+        }
+    }
+
     /// How often a task with this many retries may run, and how often the callback for failed tasks is tried after
     /// that.
     pub(crate) fn retry_limits(&self, queue: &QueueState, retries: u32) -> RetryLimits {

@@ -219,7 +219,11 @@ fn a_cancellation_and_a_stop_interrupt_a_task() -> WorkResult {
         end.send(error.kind())?;
         Err(error.into())
     };
-    let runner = TaskRunner::builder(server.url(), "shop").call_limit(CAP).task("block", block).start()?;
+    let runner = TaskRunner::builder(server.url(), "shop")
+        .call_limit(CAP)
+        .interrupt_after(std::time::Duration::ZERO)
+        .task("block", block)
+        .start()?;
 
     let id = runner.client().dispatch("block", &())?;
     began.recv_timeout(CAP)?;

@@ -93,7 +93,7 @@ fn on_a_cluster_a_task_is_cancelled_wherever_it_is_and_its_lock_on_another_node_
         if fails { Err("no luck".into()) } else { Ok(context.sleep(CAP)?) }
     };
     let runner = TaskRunner::builder(&url, group.as_str()).call_limit(CAP).queue(queue()).task(task(), work);
-    let runner = runner.start().expect("it starts");
+    let runner = runner.interrupt_after(Duration::ZERO).start().expect("it starts");
     let failed = client.dispatch("waits", &true).expect("the lock is free");
     assert_eq!(runs.recv_timeout(CAP), Ok(1));
     eventually(CAP, || match client.stats().expect("an answer").failing {

@@ -58,11 +58,48 @@ fn a_run_that_is_cut_off_is_asked_to_end_by_its_own_clock_and_uses_no_attempt() 
 
 #[test]
 #[ignore = "slow"]
+fn only_a_run_with_a_lock_or_a_permit_ends_when_it_is_cut_off() -> TaskResult {
+    let (server, (event, events)) = (Server::start(), unbounded());
+    let (proxy, (finish, may_finish)) = (Proxy::to(&server), unbounded::<()>());
+    let run = move |context: &Context, ()| {
+        event.send(format!("{} began", context.task()))?;
+        crossbeam_channel::select! {
+            recv(context.cancelled()) -> _ => event.send(format!("{} was asked", context.task())),
+            recv(may_finish) -> _ => Ok(()),
+        }
+    };
+    let tasks = [
+        Task::<()>::new("plain"),
+        Task::new("rated").rate_limit(10, RECLAIM),
+        Task::new("unique").unique(NO_RECLAIM),
+    ];
+    let builder = runner_at(&proxy.url()).queue(Queue::default().reclaim_delay(3 * RECLAIM));
+    let _runner = tasks.iter().fold(builder, |builder, task| builder.task(task, run.clone())).start()?;
+    for task in &tasks {
+        task.dispatch(&client_at(&server.url()), &())?;
+        assert!(events.recv_timeout(CAP)?.ends_with("began"));
+    }
+
+    proxy.hold();
+    assert_eq!(events.recv_timeout(CAP / 2)?, "unique was asked");
+    // The others have had their last heartbeat at about the same time.
+    assert_eq!(events.recv_timeout(3 * RECLAIM).ok(), None);
+    drop(finish);
+    proxy.pass();
+    Ok(())
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_run_that_begins_after_a_long_wait_for_tasks_is_not_asked_to_end() -> TaskResult {
     let (fixture, (ended, endings)) = (QueueFixture::new("idle"), unbounded());
     let delay = 3 * RECLAIM;
     let run = move |context: &Context, ()| ended.send(context.sleep(delay).is_ok());
-    let runner = fixture.builder().queue(fixture.queue().reclaim_delay(delay)).task("long", run).start()?;
+    let runner = fixture
+        .builder()
+        .queue(fixture.queue().reclaim_delay(delay))
+        .task(Task::new("long").unique(NO_RECLAIM), run)
+        .start()?;
     // The fetch counts as the entry's first heartbeat, and most of the delay has passed since.
     fixture.wait_for_blocked_fetcher();
     std::thread::sleep(delay / 10 * 7);

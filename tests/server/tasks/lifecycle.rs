@@ -427,7 +427,7 @@ fn a_shorter_grace_of_a_later_stop_ends_that_of_the_first_and_a_task_waits_for_n
 }
 
 #[test]
-fn with_the_server_down_a_stop_uses_no_grace_that_nothing_runs_for_and_says_what_is_not_acknowledged() {
+fn with_the_server_down_a_stop_ends_after_its_grace_and_says_what_is_not_acknowledged() {
     let mut fixture = QueueFixture::new("unacknowledged");
     let (begun, of_begun) = unbounded();
     let (go, of_go) = bounded::<()>(0);
@@ -452,7 +452,7 @@ fn with_the_server_down_a_stop_uses_no_grace_that_nothing_runs_for_and_says_what
         go.send_timeout((), CAP).expect("they run");
     }
     let error = thread::scope(|scope| {
-        let stop = scope.spawn(|| runner.stop(MINUTE));
+        let stop = scope.spawn(|| runner.stop(Duration::from_secs(1)));
         wait_until(|| stop.is_finished());
         stop.join().expect("no panic").expect_err("nothing could be told")
     });

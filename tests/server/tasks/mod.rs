@@ -59,6 +59,7 @@ mod shortcuts;
 mod silence;
 mod stats;
 mod stats_round_trips;
+mod stopping;
 #[cfg(target_os = "linux")]
 mod thread_limit;
 mod timeouts;
@@ -129,12 +130,13 @@ impl QueueFixture {
         Queue::new("tests", "queue").reclaim_delay(NO_RECLAIM)
     }
 
-    /// An instance whose errors are recorded.
+    /// An instance whose errors are recorded. Its stop does not wait for tasks that run until they are asked to end.
     pub(crate) fn builder(&self) -> Builder {
         let errors = Arc::clone(&self.errors);
         TaskRunner::builder(self.server.url(), self.group.as_str())
             .queue(self.queue())
             .call_limit(CAP)
+            .interrupt_after(Duration::ZERO)
             .on_error(move |error| errors.lock().expect("no test panics with it").push(error.clone()))
     }
 

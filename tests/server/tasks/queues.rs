@@ -367,7 +367,7 @@ fn an_urgent_task_goes_before_bulk_tasks_that_were_handed_back() {
     let server = Server::start();
     fill(&server.url(), "bulk", 5);
     let sleeps = three_queues(&server.url()).task("note", |context: &Context, _: String| context.sleep(CAP));
-    let first = sleeps.start().expect("it starts");
+    let first = sleeps.interrupt_after(Duration::ZERO).start().expect("it starts");
     eventually(CAP, || (first.activity().busy == 5).then_some(()).ok_or("they have not begun"));
     first.stop(CAP).expect("it stops");
     let (ran, queues) = bounded(0);

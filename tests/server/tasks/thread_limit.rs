@@ -19,6 +19,7 @@ const ROOM: u64 = 40;
 /// Its task `hang` lasts until the stop.
 fn small_pool(url: &str) -> Builder {
     runner_at(url)
+        .interrupt_after(Duration::ZERO)
         .workers(2)
         .max_workers(100)
         .decide_every(Duration::from_millis(20))

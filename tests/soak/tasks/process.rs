@@ -80,7 +80,7 @@ fn works_until_its_input_ends() {
 
 fn builder(work: Work, url: &str, notes: &Arc<Notes>, group: &str) -> Builder {
     let pid = process::id();
-    let builder = TaskRunner::builder(url, group);
+    let builder = TaskRunner::builder(url, group).interrupt_after(Duration::ZERO);
     if work == Work::Idle {
         let builder = builder.election(move |elector| elector.name(format!("w{pid}")));
         return builder.task("note", |_: &Context, _: u64| Ok::<(), io::Error>(()));

@@ -1,7 +1,6 @@
 //! The shop's tasks: their definitions, their handlers, and the one place that registers them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use taskrunner::runner::{Builder, Client, Context, Queue, Retry, Schedule, Task, TaskRunner};
 
@@ -37,8 +36,6 @@ pub fn register(redis_url: &str, shop: &Arc<Shop>) -> Builder {
         .task(announce(), with(shop, Shop::announce))
         .task(add_up(), with(shop, Shop::add_up))
         .periodic(add_up(), &(), Schedule::cron("0 3 * * *", "Europe/Berlin"))
-        // Lets running tasks finish in a stop.
-        .interrupt_after(Duration::from_secs(15))
 }
 
 /// Makes a handler of a method.

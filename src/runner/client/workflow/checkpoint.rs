@@ -37,6 +37,8 @@ impl Context {
     /// Saves a cursor, which the task's next run gets from [`checkpoint`](Self::checkpoint) after a deploy, a crash or
     /// a retry. It is deleted when the task ends, or 30 days after the last write.
     ///
+    /// Once a run has saved one, a [stop](crate::runner::TaskRunner::stop) no longer waits for it to finish, but asks it to end.
+    ///
     /// It waits for the replicas, and is repeated for up to two call limits if a failover or a lost connection interrupts it.
     ///
     /// # Errors
@@ -48,12 +50,14 @@ impl Context {
     ///
     /// See [the example above](Self#examples).
     pub fn save_checkpoint(&self, cursor: &(impl Serialize + ?Sized)) -> Result<(), Error> {
-        self.save(RunUpdate::Checkpoint(to_limited_json(
-            "checkpoint",
-            self.task(),
-            cursor,
-            MAX_CHECKPOINT_BYTES,
-        )?))
+        let json = to_limited_json("checkpoint", self.task(), cursor, MAX_CHECKPOINT_BYTES)?;
+        self.save(RunUpdate::Checkpoint(json))?;
+        self.run().set_resumable();
+        // A stop may have begun before this.
+        if self.scope.interrupting_resumable.is_set() {
+            self.run().end().set();
+        }
+        Ok(())
     }
 
     /// Reads the cursor that this or an earlier run has [saved](Self::save_checkpoint) last. Returns `None`

@@ -46,7 +46,7 @@ pub(super) fn execute(
         return Ok(effects);
     };
 
-    let cutoff = Cutoff::of(run, times.took, instance.interrupting.is_set());
+    let cutoff = Cutoff::of(run, times.took, instance.stopping.is_set());
     let outcome = failed_outcome(&error, cutoff, task.is_cancelled());
     let attempt_name = task.fetched.describe(handler.task.name(), &queue.store.name);
     let failure = explain(error, &attempt_name, cutoff);
@@ -77,12 +77,11 @@ enum Cutoff {
 }
 
 impl Cutoff {
-    /// What had asked a run to end, if anything. A timeout takes precedence. `is_interrupting` is whether a stop is asking
-    /// all tasks to end.
-    fn of(run: &TaskRun, took: Duration, is_interrupting: bool) -> Option<Self> {
+    /// What had asked a run to end, if anything. A timeout takes precedence.
+    fn of(run: &TaskRun, took: Duration, is_stopping: bool) -> Option<Self> {
         match run.timeout {
             Some(timeout) if took >= timeout => Some(Self::Timeout(timeout)),
-            _ if is_interrupting => Some(Self::Stop),
+            _ if is_stopping => Some(Self::Stop),
             _ if run.was_cut_off() && run.may_know_end.get() => Some(Self::Silence),
             _ => None,
         }
@@ -107,6 +106,7 @@ fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a Tas
 
     let mut run = TaskRun::new(handler.task.name(), Instant::now(), handler.timeout());
     run.could_expire = could_expire;
+    run.is_exclusive = message.unique || handler.task.limits().has_concurrency();
     task.fetched.begin(run)
 }
 

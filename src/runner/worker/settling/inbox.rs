@@ -11,12 +11,15 @@ use crossbeam_channel::{Sender, bounded, select};
 
 use super::settlement::{Settlement, StartedTask};
 use crate::base::{Instant, locked};
+use crate::runner::error::Error;
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::threads::StopSignal;
 
 /// How long a worker waits before it offers a settlement again.
 const SHORTEST_SETTLE_PAUSE: Duration = Duration::from_millis(4);
 const LONGEST_SETTLE_PAUSE: Duration = Duration::from_millis(64);
+/// How often a flush checks whether its deadline has moved.
+const DEADLINE_CHECK: Duration = Duration::from_millis(100);
 
 /// The channel to a queue's settler, and what the settler publishes about its progress.
 pub(crate) struct SettlerInbox {
@@ -26,6 +29,8 @@ pub(crate) struct SettlerInbox {
     /// The last call to charge started tasks has failed.
     is_charge_failing: AtomicBool,
     last_success: Mutex<Instant>,
+    /// The last call has failed for a reason that does not pass by itself.
+    is_refused: AtomicBool,
 }
 
 impl SettlerInbox {
@@ -35,6 +40,7 @@ impl SettlerInbox {
             received: AtomicUsize::new(0),
             is_charge_failing: AtomicBool::new(false),
             last_success: Mutex::new(Instant::now()),
+            is_refused: AtomicBool::new(false),
         }
     }
 
@@ -89,20 +95,20 @@ impl SettlerInbox {
         self.received.load(Ordering::Relaxed) + self.sender.len()
     }
 
-    /// Waits until all settlements up to now are done, or until the deadline, which may move on meanwhile. Returns whether
+    /// Waits until all settlements up to now are done, or until the deadline, which may move meanwhile. Returns whether
     /// they are.
     pub(crate) fn flush(&self, deadline: impl Fn() -> Instant) -> bool {
         let (done, is_done) = bounded(1);
         let left = || deadline().saturating_duration_since(Instant::now());
 
         let mut flush = Settlement::Flush(done);
-        while let Err(error) = self.sender.send_timeout(flush, left()) {
+        while let Err(error) = self.sender.send_timeout(flush, left().min(DEADLINE_CHECK)) {
             if error.is_disconnected() || left().is_zero() {
                 return false;
             }
             flush = error.into_inner();
         }
-        while let Err(error) = is_done.recv_timeout(left()) {
+        while let Err(error) = is_done.recv_timeout(left().min(DEADLINE_CHECK)) {
             if error.is_disconnected() || left().is_zero() {
                 return false;
             }
@@ -115,8 +121,16 @@ impl SettlerInbox {
         *locked(&self.last_success)
     }
 
-    pub(super) fn call_succeeded(&self) {
-        *locked(&self.last_success) = Instant::now();
+    /// Whether the last call has failed for a reason that does not pass by itself.
+    pub(crate) fn is_refused(&self) -> bool {
+        self.is_refused.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn call_ended(&self, result: &Result<(), Error>) {
+        self.is_refused.store(result.as_ref().is_err_and(|error| !error.may_pass()), Ordering::Relaxed);
+        if result.is_ok() {
+            *locked(&self.last_success) = Instant::now();
+        }
     }
 
     /// Publishes how many settlements the settler has received and not done.

@@ -91,9 +91,9 @@ impl<T: Operation> OperationQueue<T> {
         self.items.extend(items);
         self.record(result.is_ok(), Instant::now());
 
-        match result {
-            Ok(()) => context.queue.settler.call_succeeded(),
-            Err(error) => context.report(error),
+        context.queue.settler.call_ended(&result);
+        if let Err(error) = result {
+            context.report(error);
         }
         if self.dropped > 0 {
             T::report_dropped(context, std::mem::take(&mut self.dropped));

@@ -98,6 +98,7 @@ pub(super) fn serve(url: String, group: String, number: usize, version: Version)
         .add_queue(queue(TICKS))
         .host(host(number))
         .workers(16)
+        .interrupt_after(Duration::ZERO)
         .call_limit(CAP)
         .election(move |elector| elector.name(host(number)).ttl(HOUR).wait(Duration::from_millis(500)))
         .task(final_task(), |context: &Context, number| {

@@ -21,7 +21,11 @@ fn a_checkpoint_survives_a_retry_and_a_deploy_and_is_deleted_with_its_task() -> 
     };
     let id = step().dispatch(&shop.client, "")?;
     for expected in [0..2, 2..3] {
-        let runner = shop.instance().task(step().backoff(|_| Duration::ZERO), run.clone()).start()?;
+        let runner = shop
+            .instance()
+            .interrupt_after(Duration::ZERO)
+            .task(step().backoff(|_| Duration::ZERO), run.clone())
+            .start()?;
         expected.for_each(|done| assert_eq!(notes.recv_timeout(CAP), Ok(done)));
         runner.stop(CAP)?;
     }
