@@ -23,6 +23,7 @@ mod relay;
 mod migration;
 
 mod backend;
+mod by_id;
 mod hooks;
 mod inspector;
 mod middleware;

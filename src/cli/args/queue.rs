@@ -120,7 +120,7 @@ pub(crate) struct QueueOptions {
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<String>,
 
-    /// The queue's name [default: queue]
+    /// The queue's name [default: queue; ids and lists cover all queues]
     #[arg(long, value_name = "QUEUE")]
     queue: Option<String>,
 

@@ -7,8 +7,8 @@ use super::redis_queue::{AddedDrafts, DelayedDispatch, RedisQueue};
 use super::test_queue::TestQueue;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    AnyTask, BatchInfo, Cancellation, Completion, DeclaredSchedule, DelayedDraft, PreparedTask, ScheduleInfo,
-    UniqueLock,
+    AnyTask, BatchInfo, Cancellation, Completion, DeclaredSchedule, DelayedDraft, Locations, PreparedTask,
+    ScheduleInfo, Sought, UniqueLock,
 };
 use crate::runner::settings::Queue;
 use crate::runner::store::{BatchChange, QueueStore, RecordName, Session};
@@ -97,6 +97,21 @@ impl Backend {
                 let drafts = payloads.map(|payload| draft(payload, stores_lock));
                 Ok(queue.add_all_delayed(dispatch.due, drafts))
             }
+        }
+    }
+
+    /// For each id, the queues that have it: this one, and with `others` also those and all that the group knows of.
+    pub(super) fn locate(
+        &self,
+        others: Option<&[Queue]>,
+        ids: &[&str],
+        sought: Sought,
+    ) -> Result<Vec<Locations>, Error> {
+        match &self.0 {
+            Storage::Redis(redis) => {
+                redis.with_session(|session| session.inspection().locate(others, ids, sought))
+            }
+            Storage::Test { queue, .. } => Ok(ids.iter().map(|id| queue.locate(id)).collect()),
         }
     }
 

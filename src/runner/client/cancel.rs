@@ -2,15 +2,13 @@
 
 #[cfg(feature = "cli")]
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use super::dispatch::DelayedTask;
 use super::handle::Client;
 use crate::runner::error::Error;
 #[cfg(doc)]
 use crate::runner::error::ErrorKind;
-use crate::runner::model::{Cancellation, DelayedMessage, Task, TaskLookup, TaskState};
-use crate::runner::store::is_denied;
+use crate::runner::model::{Cancellation, DelayedMessage, Locations, Sought, Task};
 
 /// # Cancelling
 impl Client {
@@ -19,7 +17,7 @@ impl Client {
     ///
     /// It takes the id that [`dispatch`](Self::dispatch), [`DelayedTask::id`] and [`Context::id`](crate::runner::Context::id) return.
     ///
-    /// It looks in this client's queue, and in those that its runner or its declared tasks name. [`Task::cancel`] and a
+    /// It looks in [every queue of the group](crate::guide::dispatching#ids). [`Task::cancel`] and a
     /// client from [`for_queue`](Self::for_queue) look in one queue only, which is faster.
     ///
     /// A cancelled task is not tried again and does not become a dead letter, whatever it returns. If it is unique, another
@@ -64,29 +62,19 @@ impl Client {
     /// ```
     #[doc(alias = "abort", alias = "revoke", alias = "delete")]
     pub fn cancel(&self, id: &str) -> Result<Cancellation, Error> {
-        let others = self.other_known_queues();
-        if others.is_empty() {
-            return self.backend().cancel(id);
-        }
-        let (holders, rest): (Vec<_>, Vec<_>) =
-            [self].into_iter().chain(&others).partition(|it| it.is_seen_to_hold(id));
-        if holders.len() > 1 {
-            let queues = Vec::from_iter(holders.iter().map(|client| client.queue_name()));
-            return Err(Error::options(format!(
-                "task {id} was not cancelled: each of the queues {queues:?} has a task with this id; choose one with for_queue()"
-            )));
-        }
-        let mut outcome = Ok(Cancellation::NotFound);
-        for client in holders.into_iter().chain(rest) {
-            match client.backend().cancel(id) {
-                Ok(Cancellation::NotFound) => {}
-                // A producer's ACL may cover only its own queue.
-                Err(error) if is_denied(&error) && client.queue_name() != self.queue_name() => {}
-                Err(error) => outcome = outcome.and(Err(error)),
-                found => return found,
-            }
-        }
-        outcome
+        let locations = self.locate(&[id], Sought::Task)?;
+        Ok(self.cancel_at(id, &locations[0])?.map_or(Cancellation::NotFound, |(_, outcome)| outcome))
+    }
+
+    /// Cancels a task where a search has found it. Returns the client of its queue and the outcome, unless there is no such task.
+    pub(crate) fn cancel_at(
+        &self,
+        id: &str,
+        locations: &Locations,
+    ) -> Result<Option<(Self, Cancellation)>, Error> {
+        self.at_location(id, locations, |client| {
+            Ok(Some(client.backend().cancel(id)?).filter(|outcome| *outcome != Cancellation::NotFound))
+        })
     }
 
     /// Cancels those of about 50 tasks that wait in this client's queue and need no search, with a few round trips for all.
@@ -94,12 +82,6 @@ impl Client {
     #[cfg(feature = "cli")]
     pub(crate) fn remove_waiting(&self, ids: &[String], removed: &mut BTreeSet<String>) -> Result<(), Error> {
         self.order(|session| session.cancellations().remove_waiting(ids, removed))
-    }
-
-    /// Looks without a scan. A lookup needs more permissions than a cancellation, so its failure is no error.
-    fn is_seen_to_hold(&self, id: &str) -> bool {
-        let lookup = self.inspector().task_within(self.queue_name(), id, Duration::ZERO);
-        matches!(lookup, Ok(TaskLookup::Found(task)) if task.state != TaskState::Dead)
     }
 
     /// Cancels a task only if it is still delayed. Unlike [`cancel`](Self::cancel), it never searches, and works for any queue.
@@ -154,8 +136,7 @@ impl Client {
 
 /// # Cancelling
 impl<P> Task<P> {
-    /// Like [`Client::cancel`], but looks only in the queue to which [`dispatch`](Self::dispatch) sends this task. Prefer it if the
-    /// task [names a queue](Self::queue).
+    /// Like [`Client::cancel`], but looks only in the queue to which [`dispatch`](Self::dispatch) sends this task.
     ///
     /// # Errors
     ///

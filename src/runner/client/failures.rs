@@ -6,11 +6,13 @@ use std::time::Duration;
 use super::handle::Client;
 use crate::base::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::{DeadLetter, DeadLetterFilter, DeadLetterSummary, FailingTask, Requeued};
+use crate::runner::model::{
+    DeadLetter, DeadLetterFilter, DeadLetterSummary, FailingTask, Locations, Requeued, Sought,
+};
 
 /// # Tasks that wait for a retry
 ///
-/// These methods cover this client's queue. For another one, use [`for_queue`](Self::for_queue).
+/// These methods cover this client's queue. For another one, use [`for_queue`](Self::for_queue). An id finds its task in any queue.
 impl Client {
     /// Lists at most `limit` failed tasks that wait for their next attempt, the one that is due first at the beginning. If some
     /// become due while many are read, a task can be missing.
@@ -67,14 +69,22 @@ impl Client {
     ///
     /// See [`failing`](Self::failing).
     pub fn retry_task(&self, id: &str) -> Result<bool, Error> {
-        self.order(|session| session.retries().make_one_due(id))
+        Ok(self.retry_at(id, &self.locate(&[id], Sought::Task)?[0])?.is_some())
+    }
+
+    /// Retries a task where a search has found it. Returns the client of its queue, if it was waiting for a retry.
+    pub(crate) fn retry_at(&self, id: &str, locations: &Locations) -> Result<Option<Self>, Error> {
+        let retry =
+            |client: &Self| Ok(client.order(|session| session.retries().make_one_due(id))?.then_some(()));
+        Ok(self.at_location(id, locations, retry)?.map(|(client, ())| client))
     }
 }
 
 /// # Dead letters
 ///
 /// A task that has failed for good is kept as a *dead letter*, with its payload and error.
-/// These methods cover this client's queue. For another one, use [`for_queue`](Self::for_queue).
+/// These methods cover this client's queue. For another one, use [`for_queue`](Self::for_queue). A filter with ids finds
+/// its letters in any queue.
 impl Client {
     /// Lists at most `limit` of the dead letters that the filter selects, the newest at the beginning. These are the tasks
     /// that were given up and that no [callback](crate::runner::Builder::on_failed_task) took care of.
@@ -107,7 +117,12 @@ impl Client {
     /// ```
     #[doc(alias = "dlq", alias = "archived")]
     pub fn dead_letters(&self, filter: &DeadLetterFilter, limit: u32) -> Result<Vec<DeadLetter>, Error> {
-        self.with_session(|session| session.dead_letters().list(filter, limit))
+        let mut letters = Vec::new();
+        for (client, filter) in self.split_filter(filter, Sought::ListedLetter)? {
+            let left = limit - letters.len() as u32;
+            letters.extend(client.with_session(|session| session.dead_letters().list(&filter, left))?);
+        }
+        Ok(letters)
     }
 
     /// Runs dead letters again. For tasks that still have retries left, use [`retry_now`](Self::retry_now) or
@@ -133,7 +148,15 @@ impl Client {
     /// See [`dead_letters`](Self::dead_letters).
     #[doc(alias = "redrive", alias = "replay")]
     pub fn requeue(&self, filter: &DeadLetterFilter) -> Result<Requeued, Error> {
-        self.order(|session| session.dead_letters().requeue(filter))
+        let mut all = Requeued::default();
+        for (client, filter) in self.split_filter(filter, Sought::ListedLetter)? {
+            let Requeued { tasks, duplicates, superseded } =
+                client.order(|session| session.dead_letters().requeue(&filter))?;
+            all.tasks += tasks;
+            all.duplicates.extend(duplicates);
+            all.superseded.extend(superseded);
+        }
+        Ok(all)
     }
 
     /// Deletes the dead letters that the filter selects, and returns how many. Those of another group that shares the queue
@@ -147,7 +170,11 @@ impl Client {
     ///
     /// See [`dead_letters`](Self::dead_letters).
     pub fn delete_dead_letters(&self, filter: &DeadLetterFilter) -> Result<u64, Error> {
-        self.order(|session| session.dead_letters().delete(&filter.for_deletion()))
+        let parts = self.split_filter(filter, Sought::ListedLetter)?;
+        let delete = |(client, filter): &(Self, DeadLetterFilter)| {
+            client.order(|session| session.dead_letters().delete(&filter.for_deletion()))
+        };
+        parts.iter().map(delete).sum()
     }
 
     /// Counts the dead letters that the filter selects, by the names of their tasks. Those whose message cannot be read
@@ -161,7 +188,13 @@ impl Client {
     ///
     /// See [`dead_letters`](Self::dead_letters).
     pub fn count_dead_letters(&self, filter: &DeadLetterFilter) -> Result<BTreeMap<String, u64>, Error> {
-        self.with_session(|session| session.dead_letters().count(filter))
+        let mut all = BTreeMap::new();
+        for (client, filter) in self.split_filter(filter, Sought::ListedLetter)? {
+            for (task, count) in client.with_session(|session| session.dead_letters().count(&filter))? {
+                *all.entry(task).or_default() += count;
+            }
+        }
+        Ok(all)
     }
 
     /// Like [`count_dead_letters`](Self::count_dead_letters), but counts those apart that a

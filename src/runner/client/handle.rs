@@ -1,6 +1,6 @@
 //! The client and its builder. The other files add its operations.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -231,8 +231,8 @@ impl Client {
         }
     }
 
-    /// A client for another [queue](Queue::named) of the group, to cancel its tasks or read its statistics, schedules and
-    /// dead letters. It shares this client's connections and options, and creating it does no I/O.
+    /// A client for another [queue](Queue::named) of the group, to read its statistics, schedules and
+    /// dead letters. Its calls by id look only in that queue. It shares this client's connections and options, and creating it does no I/O.
     ///
     /// A task that [names a queue](crate::runner::Task::queue) still goes there, whichever client dispatches it.
     ///
@@ -334,15 +334,13 @@ impl Client {
         Ok(Destination::new(backend, queue, group))
     }
 
-    /// The clients of the other queues that its runner or its declared tasks name. Empty if the caller has chosen this queue.
-    pub(super) fn other_known_queues(&self) -> Vec<Self> {
+    /// The queues that its runner or its declared tasks name. `None` if the caller has chosen this queue.
+    pub(super) fn other_known_queues(&self) -> Option<Vec<Queue>> {
         let ClientState { group, added_queues, tasks, .. } = &*self.0;
         let of_tasks = tasks.values().filter_map(AnyTask::queue).map(Queue::named);
-        let mut names =
-            BTreeSet::from_iter(added_queues.iter().cloned().chain(of_tasks).map(|it| it.name_in(group)));
-        names.retain(|name| self.2 == QueueChoice::Configured && name != self.queue_name());
         // No task can be in a queue whose name is invalid.
-        names.iter().flat_map(|name| self.for_queue(name)).collect()
+        let valid = added_queues.iter().cloned().chain(of_tasks).filter(|queue| queue.check(group).is_ok());
+        (self.2 == QueueChoice::Configured).then(|| valid.collect())
     }
 
     pub(super) fn is_main_queue(&self) -> bool {

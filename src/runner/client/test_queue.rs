@@ -16,8 +16,8 @@ pub(super) use self::workflow::TestRun;
 use crate::base::{Instant, from_unix_ms, locked};
 use crate::runner::error::Error;
 use crate::runner::model::{
-    AnyTask, Cancellation, Completion, DeclaredSchedule, DelayedDraft, DelayedMessage, Fingerprint,
-    PreparedTask, ScheduleInfo, Tag, TaskMessage,
+    AnyTask, Cancellation, Completion, DeclaredSchedule, DelayedDraft, DelayedMessage, Fingerprint, Location,
+    Locations, PreparedTask, ScheduleInfo, Tag, TaskMessage,
 };
 use crate::runner::shared::fetched::FetchedEntry;
 use crate::runner::store::{DueTime, duplicate};
@@ -249,6 +249,14 @@ impl TestQueue {
             ..task
         });
         id
+    }
+
+    pub(super) fn locate(&self, id: &str) -> Locations {
+        let mut locations = Locations::default();
+        for task in self.tasks().iter().filter(|task| task.id == id) {
+            locations.add(Location { queue: task.queue.clone(), letter: None });
+        }
+        locations
     }
 
     pub(super) fn cancel(&self, queue: &str, id: &str) -> Cancellation {

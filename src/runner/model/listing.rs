@@ -114,8 +114,11 @@ impl DeadLetterFilter {
         }
     }
 
-    /// The dead letters with these [ids](DeadLetter::id). For the id that a dispatch has returned, use
-    /// [`task_id`](Self::task_id) instead.
+    /// The dead letters with these [ids](DeadLetter::id). The id that a task's dispatch has returned also names its letter.
+    /// If that is a [plain stream id](crate::guide::dispatching#ids), use [`task_id`](Self::task_id) instead.
+    ///
+    /// A client finds them in any queue, unless it is [for one queue](crate::runner::Client::for_queue). If its own queue has no
+    /// such letter and several others do, the call fails.
     pub fn ids<S: Into<String>>(ids: impl IntoIterator<Item = S>) -> Self {
         let mut seen = HashSet::new();
         let ids = ids.into_iter().map(Into::into).filter(|id: &String| seen.insert(id.clone())).collect();

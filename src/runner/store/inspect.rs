@@ -8,6 +8,7 @@ pub(super) mod group;
 mod hand_over;
 pub(super) mod index;
 pub(super) mod list;
+mod locate;
 mod oldest;
 mod orphans;
 pub(super) mod purge;

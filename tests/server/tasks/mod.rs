@@ -3,6 +3,7 @@
 mod acl;
 mod autoscale;
 mod bulk;
+mod by_id;
 mod callbacks;
 mod cancel;
 mod cancel_order;

@@ -1,5 +1,6 @@
 //! `taskrunner queue` on a group with several queues, in a pipe and on a terminal.
 
+mod any_queue;
 mod control;
 mod dispatch;
 mod inspect;

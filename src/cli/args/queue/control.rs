@@ -50,13 +50,14 @@ Exit status:
   0  success, even if no task was held back
   1  a worker still has the limits, the group or queue does not exist, Redis
      timed out or returned an error, or standard output was closed
-  2  invalid option or URL, or --all is missing";
+  2  invalid option or URL, --all is missing, or --queue is needed";
 
 pub(super) const CANCEL_NOTES: &str = "\
 Exit status:
   0  all tasks were cancelled
-  1  a task was not found (it has finished or is a dead letter), Redis timed
-     out or returned an error, or standard output was closed
+  1  a task was not found (it has finished or is a dead letter) or is in
+     several queues, Redis timed out or returned an error, or standard output
+     was closed
   2  invalid option or URL";
 
 pub(super) const RETRY_NOTES: &str = "\
@@ -66,7 +67,8 @@ letters; run them again with `taskrunner queue dead requeue`.
 Exit status:
   0  success, even if no task matched
   1  Redis timed out or returned an error, or standard output was closed
-  2  invalid option or URL, or neither --task nor --all was given";
+  2  invalid option or URL, neither --task nor --all was given, or --queue is
+     needed";
 
 #[derive(clap::Args)]
 pub(crate) struct PauseOptions {

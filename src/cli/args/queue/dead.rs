@@ -33,15 +33,15 @@ stay until you requeue or delete them.
 
 Exit status:
   0  success, even if no dead letter matched
-  1  an id was not found, a requeue found a unique lock taken, Redis timed out
-     or returned an error, or standard output was closed
-  2  invalid option or URL, or no selection was given";
+  1  an id was not found or is in several queues, a requeue found a unique lock
+     taken, Redis timed out or returned an error, or standard output was closed
+  2  invalid option or URL, no selection was given, or --queue is needed";
 
 /// Which dead letters.
 #[derive(clap::Args)]
 pub(crate) struct DeadLetterOptions {
-    /// Dead letter ids, from the first column of `dead list`; these differ from task ids
-    #[arg(value_name = "ID", value_parser = dead_letter_id)]
+    /// Ids of dead letters, as `dead list` shows them, or of their tasks
+    #[arg(value_name = "ID", value_parser = id)]
     pub(crate) ids: Vec<String>,
 
     /// Select by task id, as returned by dispatch; can be repeated
@@ -62,6 +62,10 @@ pub(crate) struct DeadLetterOptions {
 }
 
 impl DeadLetterOptions {
+    pub(crate) fn has_ids(&self) -> bool {
+        !self.ids.is_empty() || !self.task_ids.is_empty()
+    }
+
     /// The filter with these options. `None` if there are none.
     pub(crate) fn filter(&self) -> Option<DeadLetterFilter> {
         let Self { ids, task_ids, task, newer_than, older_than } = self;
@@ -128,12 +132,12 @@ fn cutoff(text: &str) -> Result<Cutoff, String> {
     }
 }
 
-/// Ids are Unix ms and a number, such as 1797530744294-0.
-fn dead_letter_id(text: &str) -> Result<String, String> {
-    let is_number =
-        |part: &str| part.parse::<u64>().is_ok() && part.bytes().all(|byte| byte.is_ascii_digit());
-    match text.split_once('-') {
-        Some((ms, number)) if is_number(ms) && is_number(number) => Ok(text.to_owned()),
-        _ => Err("an id is written like 1797530744294-0; `taskrunner queue dead list` shows them. For a task id, use --task-id".to_owned()),
+fn id(text: &str) -> Result<String, String> {
+    let is_id = text.contains('-') && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    match is_id {
+        true => Ok(text.to_owned()),
+        false => {
+            Err("an id is written like 1797530744294-0; `taskrunner queue dead list` shows them".to_owned())
+        }
     }
 }

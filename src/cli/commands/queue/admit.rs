@@ -8,6 +8,7 @@ use crate::cli::output::{CliError, Format, JsonObject};
 
 pub(super) fn run(options: &AdmitOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
+    target.refuse_if_others_match(console, |stats| stats.limited > 0, |_| Ok(true))?;
     target.require()?;
     console.begin("admitting tasks");
     let admitted = target.inspector.admit_all(target.queue(), |count| console.advance(count));
@@ -22,6 +23,5 @@ pub(super) fn run(options: &AdmitOptions, console: &Console) -> Result<(), CliEr
             "still held back: {tasks}; remove the limits from the producers, and run this again"
         ));
     }
-    target.note_other_queues(console, "hold tasks back", |stats| stats.limited > 0);
     Ok(())
 }

@@ -1,13 +1,14 @@
 //! `taskrunner queue cancel`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::console::Console;
 use super::target::{Target, write_error};
 use crate::base::escape_controls;
 use crate::cli::args::queue::CancelOptions;
 use crate::cli::output::{CliError, Format, JsonObject};
-use crate::runner::Cancellation;
+use crate::runner::model::Locations;
+use crate::runner::{Cancellation, Error};
 
 const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and the group's leader ends the others; \
     the final task then runs if the batch is sealed";
@@ -15,70 +16,116 @@ const BATCH_CANCELLED: &str = "cancelled; running members are asked to stop, and
 /// How many tasks share their calls. Each can take a binary search, which blocks Redis.
 const IDS_PER_STEP: usize = 50;
 
+const NOT_FOUND: &str = "not_found";
+
+/// What has become of one id.
+struct CancelOutcome {
+    queue: String,
+    /// As in JSON.
+    name: &'static str,
+    text: String,
+}
+
 pub(super) fn run(options: &CancelOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
-    let mut removed = BTreeSet::new();
+    let mut removed = BTreeMap::new();
     let result = cancel_all(options, &target, console, &mut removed);
 
     // After an error, these are gone too, and another run would not find them.
-    let queue = target.queue();
-    let printed = removed
-        .iter()
-        .try_for_each(|id| console.print([line(options, queue, id, "removed", &removed_from(queue))]));
+    let printed = removed.iter().try_for_each(|(id, queue)| {
+        console.print([line(options, queue, id, "removed", &removed_from(queue))])
+    });
     result.and(printed)
 }
 
-/// Cancels the tasks and prints their outcomes. `removed` holds the ids that are removed and not printed yet.
+/// Cancels the tasks and prints their outcomes. `removed` has the ids that are removed and not printed yet, with their queues.
 fn cancel_all(
     options: &CancelOptions,
     target: &Target<'_>,
     console: &Console,
-    removed: &mut BTreeSet<String>,
+    removed: &mut BTreeMap<String, String>,
 ) -> Result<(), CliError> {
-    let (queue, mut missing) = (target.queue(), Vec::new());
     console.begin("cancelling tasks");
-    for (done, (index, id)) in (1..).zip(options.ids.iter().enumerate()) {
-        let ahead = &options.ids[index..options.ids.len().min(index + IDS_PER_STEP)];
-        if index % IDS_PER_STEP == 0 && ahead.len() > 1 {
-            target.client.remove_waiting(ahead, removed).map_err(write_error)?;
-        }
+    let ids = Vec::from_iter(options.ids.iter().map(String::as_str));
+    let tasks = Vec::from_iter(ids.iter().copied().zip(target.locate(&ids)?));
 
-        let is_batch = target.client.cancel_batch(id).map_err(write_error)?;
-        let cancellation = if is_batch {
-            Ok(Cancellation::Requested)
-        } else if removed.remove(id) {
-            Ok(Cancellation::Removed)
-        } else {
-            target.client.cancel(id)
-        };
-        let (outcome, text) = match cancellation.map_err(write_error)? {
-            _ if is_batch => ("requested", BATCH_CANCELLED.to_owned()),
-            Cancellation::Removed => ("removed", removed_from(queue)),
-            Cancellation::Requested => {
-                ("requested", format!("running in queue {queue:?}; asked to stop, and will not be retried"))
+    let (mut done, mut missing) = (0, Vec::new());
+    for step in tasks.chunks(IDS_PER_STEP) {
+        if step.len() > 1 {
+            remove_waiting(target, step, removed).map_err(write_error)?;
+        }
+        for (id, locations) in step {
+            let CancelOutcome { queue, name, text } =
+                cancel(target, id, locations, removed).map_err(write_error)?;
+            if name == NOT_FOUND {
+                missing.push(*id);
             }
-            Cancellation::NotFound => {
-                missing.push(id.as_str());
-                match target.client.batch_info(id) {
-                    Ok(Some(_)) => ("not_found", "this batch has already finished".to_owned()),
-                    _ => ("not_found", format!("not found in queue {queue:?}")),
-                }
-            }
-        };
-        console.advance(done);
-        console.print([line(options, queue, id, outcome, &text)])?;
+            done += 1;
+            console.advance(done);
+            console.print([line(options, &queue, id, name, &text)])?;
+        }
     }
     if missing.is_empty() {
         return Ok(());
     }
     target.note_if_missing(console);
-    target.note_other_queues(console, "have tasks", |stats| {
-        stats.length + stats.limited + stats.failing + stats.delayed > 0
-    });
+    let (place, missing) = (target.describe_scope(), missing.join(", "));
     Err(CliError::Runtime(format!(
-        "these tasks have ended, are dead letters, or were never in this queue: {}",
-        missing.join(", ")
+        "these tasks have ended, are dead letters, or were never in {place}: {missing}"
     )))
+}
+
+/// Removes the tasks that need no call of their own, and adds them to `removed`, even if it then fails.
+fn remove_waiting(
+    target: &Target<'_>,
+    tasks: &[(&str, Locations)],
+    removed: &mut BTreeMap<String, String>,
+) -> Result<(), Error> {
+    let mut by_queue = BTreeMap::<&str, Vec<String>>::new();
+    for (id, locations) in tasks {
+        let queue = locations.found.first().map_or(target.queue(), |location| &location.queue);
+        by_queue.entry(queue).or_default().push((*id).to_owned());
+    }
+    for (queue, ids) in by_queue {
+        let mut of_queue = BTreeSet::new();
+        let result = target.client.for_queue(queue)?.remove_waiting(&ids, &mut of_queue);
+        removed.extend(of_queue.into_iter().map(|id| (id, queue.to_owned())));
+        result?;
+    }
+    Ok(())
+}
+
+/// Cancels one task or batch, unless it is among the `removed` ones.
+fn cancel(
+    target: &Target<'_>,
+    id: &str,
+    locations: &Locations,
+    removed: &mut BTreeMap<String, String>,
+) -> Result<CancelOutcome, Error> {
+    let unplaced =
+        |name, text: &str| CancelOutcome { queue: target.queue().to_owned(), name, text: text.to_owned() };
+    if target.client.cancel_batch(id)? {
+        return Ok(unplaced("requested", BATCH_CANCELLED));
+    }
+    let cancelled = match removed.remove(id) {
+        Some(queue) => Some((queue, Cancellation::Removed)),
+        None => {
+            target.client.cancel_at(id, locations)?.map(|(client, how)| (client.queue_name().to_owned(), how))
+        }
+    };
+    Ok(match cancelled {
+        Some((queue, Cancellation::Removed)) => {
+            CancelOutcome { text: removed_from(&queue), name: "removed", queue }
+        }
+        Some((queue, _)) => {
+            let text = format!("running in queue {queue:?}; asked to stop, and will not be retried");
+            CancelOutcome { queue, name: "requested", text }
+        }
+        None if matches!(target.client.batch_info(id), Ok(Some(_))) => {
+            unplaced(NOT_FOUND, "this batch has already finished")
+        }
+        None => unplaced(NOT_FOUND, &format!("not found in {}", target.describe_scope())),
+    })
 }
 
 fn removed_from(queue: &str) -> String {

@@ -1,7 +1,7 @@
 //! `taskrunner queue delayed`.
 
 use super::console::Console;
-use super::target::{Target, read_error};
+use super::target::Target;
 use super::text::{or_empty_notice, time_text};
 use crate::base::unix_us;
 use crate::cli::args::queue::ListOptions;
@@ -11,15 +11,17 @@ use crate::runner::DelayedTaskInfo;
 pub(super) fn run(options: &ListOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("listing tasks");
-    let found = target.client.delayed(options.limit).map_err(read_error)?;
-    let lines =
-        found.iter().map(|entry| line(entry, target.queue(), options.target.format, console)).collect();
-    console
-        .print(or_empty_notice(lines, options, || format!("no delayed tasks in {}", target.describe())))?;
+    let mut found =
+        target.read_each(console, |stats| stats.delayed > 0, |client| client.delayed(options.limit))?;
+    found.sort_by_key(|(_, task)| (task.due.is_none(), task.due));
+    found.truncate(options.limit as usize);
+    let lines = found.iter().map(|(queue, task)| line(task, queue, options.target.format, console)).collect();
+    console.print(or_empty_notice(lines, options, || {
+        format!("no delayed tasks in {}", target.describe_scope())
+    }))?;
     if found.is_empty() {
         target.note_if_missing(console);
     }
-    target.note_other_queues(console, "have delayed tasks", |stats| stats.delayed > 0);
     Ok(())
 }
 

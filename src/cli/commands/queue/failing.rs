@@ -1,62 +1,89 @@
 //! `taskrunner queue failing` and `retry`: tasks that are waiting for their next attempt.
 
+use std::collections::BTreeMap;
 use std::time::SystemTime;
 
 use super::console::Console;
-use super::target::{Target, read_error, write_error};
+use super::target::{Target, write_error};
 use super::text::{NO_PAYLOAD, UNREADABLE, or_empty_notice, short, without_task};
 use crate::base::text::counted;
 use crate::base::{between, escape_controls, unix_us};
 use crate::cli::args::queue::{ListOptions, RetryOptions};
 use crate::cli::output::{CliError, Format, JsonObject};
-use crate::runner::FailingTask;
+use crate::runner::{Client, Error, FailingTask, TaskQuery, TaskState};
 
 pub(super) fn list(options: &ListOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("listing tasks");
-    let found = target.client.failing(options.limit).map_err(read_error)?;
+    let mut found =
+        target.read_each(console, |stats| stats.failing > 0, |client| client.failing(options.limit))?;
+    found.sort_by_key(|(_, task)| (task.due.is_none(), task.due));
+    found.truncate(options.limit as usize);
     let lines = match options.target.format {
-        Format::Json => found.iter().map(|task| json(task, target.queue())).collect(),
-        Format::Text => found.iter().flat_map(|task| text(task, target.queue(), console)).collect(),
+        Format::Json => found.iter().map(|(queue, task)| json(task, queue)).collect(),
+        Format::Text => found.iter().flat_map(|(queue, task)| text(task, queue, console)).collect(),
     };
-    console
-        .print(or_empty_notice(lines, options, || format!("no failing tasks in {}", target.describe())))?;
-    add_notes(&target, found.is_empty(), console);
+    console.print(or_empty_notice(lines, options, || {
+        format!("no failing tasks in {}", target.describe_scope())
+    }))?;
+    if found.is_empty() {
+        target.note_if_missing(console);
+    }
     Ok(())
 }
 
 pub(super) fn retry(options: &RetryOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("retrying tasks");
-    let mut missing = Vec::new();
-    for id in &options.ids {
-        if !target.client.retry_task(id).map_err(write_error)? {
-            missing.push(id.as_str());
+    let (mut by_queue, mut missing) = (BTreeMap::<String, u64>::new(), Vec::new());
+    if options.ids.is_empty() {
+        let task = options.task.as_deref();
+        target.refuse_if_others_match(
+            console,
+            |stats| stats.failing > 0,
+            |client| has_failing(client, task),
+        )?;
+        by_queue.insert(target.queue().to_owned(), target.client.retry_now(task).map_err(write_error)?);
+    } else {
+        let ids = Vec::from_iter(options.ids.iter().map(String::as_str));
+        for (id, locations) in ids.iter().zip(target.locate(&ids)?) {
+            match target.client.retry_at(id, &locations).map_err(write_error)? {
+                Some(client) => *by_queue.entry(client.queue_name().to_owned()).or_default() += 1,
+                None => missing.push(*id),
+            }
         }
     }
-    let count = match options.ids.len() {
-        0 => target.client.retry_now(options.task.as_deref()).map_err(write_error)?,
-        named => (named - missing.len()) as u64,
-    };
-    console.print([match options.target.format {
-        Format::Json => JsonObject::new("retried", count).field("queue", target.queue()).end(),
-        Format::Text => format!("retried {}", counted(count, "task")),
-    }])?;
-    add_notes(&target, count == 0, console);
+
+    let count = by_queue.values().sum::<u64>();
+    if by_queue.is_empty() {
+        by_queue.insert(target.queue().to_owned(), 0);
+    }
+    let json = |(queue, count): (String, u64)| JsonObject::new("retried", count).field("queue", queue).end();
+    match options.target.format {
+        Format::Json => console.print(by_queue.into_iter().map(json))?,
+        Format::Text => console.print([format!("retried {}", counted(count, "task"))])?,
+    }
+    if count == 0 {
+        target.note_if_missing(console);
+    }
     if missing.is_empty() {
         return Ok(());
     }
-    Err(CliError::Runtime(format!(
-        "these tasks are not waiting for a retry in this queue: {}",
-        missing.join(", ")
-    )))
+    let (place, missing) = (target.describe_scope(), missing.join(", "));
+    Err(CliError::Runtime(format!("these tasks are not waiting for a retry in {place}: {missing}")))
 }
 
-fn add_notes(target: &Target<'_>, is_empty: bool, console: &Console) {
-    if is_empty {
-        target.note_if_missing(console);
+/// Whether a queue that has failing tasks has one of this name.
+fn has_failing(client: &Client, task: Option<&str>) -> Result<bool, Error> {
+    let Some(task) = task else { return Ok(true) };
+    let mut query = TaskQuery::new(TaskState::Failing).task(task).limit(1);
+    loop {
+        let page = client.inspector().list(client.queue_name(), &query)?;
+        match page.next {
+            Some(next) if page.tasks.is_empty() => query = query.after(next),
+            _ => return Ok(!page.tasks.is_empty()),
+        }
     }
-    target.note_other_queues(console, "have failing tasks", |stats| stats.failing > 0);
 }
 
 fn json(failing: &FailingTask, queue: &str) -> String {

@@ -26,12 +26,7 @@ pub(super) fn run(options: &ShowOptions, console: &Console) -> Result<(), CliErr
     }
     if found.is_empty() {
         selection.outcome?;
-        let place = if options.target.names_queue() {
-            target.describe()
-        } else {
-            format!("group {:?}", target.group())
-        };
-        let id = &options.id;
+        let (id, place) = (&options.id, target.describe_scope());
         return Err(CliError::Runtime(format!(
             "no task {id:?} in {place}: it has finished, was deleted, or never existed; \
              Queue::keep_finished sets whether and for how long finished tasks are kept"

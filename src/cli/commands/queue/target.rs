@@ -1,12 +1,15 @@
 //! The queue that a command selects, and what to say if it or its group does not exist.
 
 use std::collections::BTreeSet;
+use std::env;
 
 use super::console::Console;
+use crate::base::text::shell_word;
 use crate::cli::args::GroupOptions;
 use crate::cli::args::queue::QueueOptions;
 use crate::cli::output::{CliError, usage};
 use crate::records::group_status;
+use crate::runner::model::{Locations, Sought};
 use crate::runner::text::queue_options;
 use crate::runner::{Client, ClientBuilder, Error, ErrorKind, Inspector, Queue, Stats};
 
@@ -41,6 +44,12 @@ impl<'a> Target<'a> {
         };
         let queue = queue.delete_on_ack(!options.keep_acknowledged);
         let client = builder.queue(queue).connect().map_err(usage)?;
+        // A call by id then looks in no other queue.
+        let client = if options.names_queue() {
+            client.for_queue(client.queue_name()).map_err(usage)?
+        } else {
+            client
+        };
         Ok(Self { inspector: client.inspector(), client, options })
     }
 
@@ -163,16 +172,101 @@ impl<'a> Target<'a> {
 
     /// After a command that fell back on the default queue, points out the other queues that match.
     pub(super) fn note_other_queues(&self, console: &Console, that: &str, matches: impl Fn(&Stats) -> bool) {
-        if self.options.names_queue() {
-            return;
-        }
-        let queues = self.readable_queues();
-        let others = queues.iter().filter(|stats| stats.queue != self.queue() && matches(stats));
-        let others: Vec<_> = others.map(|stats| queue_options(&stats.queue)).collect();
+        let others = self.other_queues(console, matches);
+        let others: Vec<_> = others.iter().map(|client| queue_options(client.queue_name())).collect();
         if !others.is_empty() {
             console
                 .note(&format!("this covers only the default queue; others {that}: {}", others.join(", ")));
         }
+    }
+
+    /// Reads the queue that the user named, or else the default one and the others that match. Each item has its queue's name.
+    pub(super) fn read_each<T>(
+        &self,
+        console: &Console,
+        matches: impl Fn(&Stats) -> bool,
+        read: impl Fn(&Client) -> Result<Vec<T>, Error>,
+    ) -> Result<Vec<(String, T)>, CliError> {
+        let with_queue = |client: &Client| -> Result<Vec<(String, T)>, CliError> {
+            let items = read(client).map_err(read_error)?.into_iter();
+            Ok(Vec::from_iter(items.map(|item| (client.queue_name().to_owned(), item))))
+        };
+        let mut found = with_queue(&self.client)?;
+        for client in self.other_queues(console, matches) {
+            found.extend(with_queue(&client)?);
+        }
+        Ok(found)
+    }
+
+    /// Refuses a change in bulk if the user has named no queue, and another than the default one has tasks that it would match.
+    /// `may_match` spares most queues the call of `has_match`.
+    pub(super) fn refuse_if_others_match(
+        &self,
+        console: &Console,
+        may_match: impl Fn(&Stats) -> bool,
+        has_match: impl Fn(&Client) -> Result<bool, Error>,
+    ) -> Result<(), CliError> {
+        let mut queues = Vec::new();
+        for client in self.other_queues(console, &may_match) {
+            if has_match(&client).map_err(read_error)? {
+                queues.push(client.queue_name().to_owned());
+            }
+        }
+        if queues.is_empty() {
+            return Ok(());
+        }
+        if may_match(&self.client.stats().map_err(read_error)?)
+            && has_match(&self.client).map_err(read_error)?
+        {
+            queues.insert(0, self.queue().to_owned());
+        }
+
+        // Secrets in these are masked already.
+        let typed = Vec::from_iter(
+            env::args_os().skip(1).map(|word| shell_word(&word.to_string_lossy()).into_owned()),
+        );
+        for queue in queues {
+            console.note(&format!(
+                "to change queue {queue:?}, run: taskrunner {} {}",
+                typed.join(" "),
+                queue_options(&queue)
+            ));
+        }
+        Err(usage(
+            "nothing was changed, because other queues than the default one match; name one with --queue",
+        ))
+    }
+
+    /// The clients of the other queues that match, unless the user has named a queue. Notes those that cannot be read.
+    fn other_queues(&self, console: &Console, matches: impl Fn(&Stats) -> bool) -> Vec<Client> {
+        if self.options.names_queue() {
+            return Vec::new();
+        }
+        let mut others = Vec::new();
+        for queue in self.all_queues().into_iter().flatten() {
+            match queue {
+                Ok(stats) if stats.queue != self.queue() && matches(&stats) => {
+                    others.extend(self.client.for_queue(&stats.queue));
+                }
+                Ok(_) => {}
+                Err(error) => console.note(&format!("skipping a queue: {error}")),
+            }
+        }
+        others
+    }
+
+    /// The queues that have each of these tasks. Fails if several have one of them.
+    pub(super) fn locate(&self, ids: &[&str]) -> Result<Vec<Locations>, CliError> {
+        let found = self.client.locate(ids, Sought::Task).map_err(read_error)?;
+        for (id, locations) in ids.iter().zip(&found) {
+            locations.only(id).map_err(read_error)?;
+        }
+        Ok(found)
+    }
+
+    /// For messages: the queue that the user named, or else the group.
+    pub(super) fn describe_scope(&self) -> String {
+        if self.options.names_queue() { self.describe() } else { format!("group {:?}", self.group()) }
     }
 
     /// The registered queues other than the default one. An inspector lists its own queue whether or not it exists.

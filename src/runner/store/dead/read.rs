@@ -105,8 +105,8 @@ pub(super) struct Selection<'a> {
 impl<'a> Selection<'a> {
     /// Selects from the letters that there are now. A task that becomes a dead letter again meanwhile is not among them.
     ///
-    /// It reads only the server's time and the newest id, and plans the ranges of ids. Fails if the filter has an invalid
-    /// id.
+    /// It reads only the server's time and the newest id, and plans the ranges of ids. Fails if `up_to` is an invalid
+    /// id. Among `ids`, that of a task selects nothing, since the caller has replaced those that have a letter.
     pub(super) fn begin(
         session: &mut Session<'_>,
         filter: &'a DeadLetterFilter,
@@ -115,9 +115,6 @@ impl<'a> Selection<'a> {
         let up_to = filter.up_to.as_ref().map(|id| parse_id(id).ok_or_else(|| invalid_id(id))).transpose()?;
         // Redis takes the first number alone for all ids that begin with it.
         let is_id = |id: &str| parse_id(id).is_some() || id.parse::<u64>().is_ok();
-        if let Some(id) = filter.ids.iter().flatten().find(|id| !is_id(id)) {
-            return Err(invalid_id(id));
-        }
 
         let key = &session.keys.dead_letters;
         let (now_ms, newest): (u64, Option<String>) =
@@ -134,7 +131,7 @@ impl<'a> Selection<'a> {
         let oldest = died.start().to_string();
         let ranges = match (&filter.ids, newest, order) {
             // Each requested id is a range of its own.
-            (Some(ids), ..) => ids.iter().map(|id| (id.clone(), id.clone())).collect(),
+            (Some(ids), ..) => ids.iter().filter(|id| is_id(id)).map(|id| (id.clone(), id.clone())).collect(),
             (None, Some(newest), SortOrder::OldestFirst) => [(oldest, newest)].into(),
             (None, Some(newest), SortOrder::NewestFirst) => [(newest, oldest)].into(),
             // There are no dead letters.

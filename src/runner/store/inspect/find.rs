@@ -1,22 +1,45 @@
 //! Looking a task up by its id.
 
+use redis::Cmd;
+
 use super::queue::InspectedQueue;
 use super::row::ReadStep;
 use crate::base::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::{FollowUpIds, TaskLookup, TaskState};
+use crate::runner::model::{FollowUpIds, Sought, TaskLookup, TaskState};
 use crate::runner::store::reply::parse_id;
 use crate::runner::store::{Script, Session, script};
 
 const FIND: Script = script!("inspect/find");
 
 /// Keys of one slot that `find.lua` searches together.
-struct Place {
+pub(super) struct Place {
     /// The script's name for it: `delayed`, `queue` (the stream, the retries and the tasks that limits hold back) or `dead`.
     kind: &'static str,
-    keys: Vec<String>,
+    pub(super) keys: Vec<String>,
     /// Where its scan goes on: empty at first, and `None` at the end.
-    cursor: Option<Vec<u8>>,
+    pub(super) cursor: Option<Vec<u8>>,
+}
+
+impl Place {
+    /// The call for the next step of the search for this id.
+    pub(super) fn step(&self, group: &str, id: &str) -> Cmd {
+        let mut eval = FIND.eval(&Vec::from_iter(self.keys.iter().map(String::as_str)));
+        eval.arg(self.kind)
+            .arg(group)
+            .arg(self.cursor.as_deref().unwrap_or_default())
+            .arg(id)
+            .arg(delayed_score(id));
+        eval
+    }
+
+    pub(super) fn may_have(&self, id: &str, sought: Sought) -> bool {
+        match self.kind {
+            "dead" => sought != Sought::Task,
+            "delayed" => sought == Sought::Task && may_be_delayed(id),
+            _ => sought == Sought::Task,
+        }
+    }
 }
 
 impl InspectedQueue<'_> {
@@ -43,9 +66,8 @@ impl InspectedQueue<'_> {
         // The places take turns, so that a long scan of one does not delay a quick hit in another.
         let mut places = self.places();
         loop {
-            for place in &mut places {
-                let Some(cursor) = &place.cursor else { continue };
-                let mut step = self.search(place, cursor, id)?;
+            for place in places.iter_mut().filter(|place| place.cursor.is_some()) {
+                let mut step = self.search(place, id)?;
                 if let Some(task) = step.tasks.pop() {
                     return Ok(TaskLookup::Found(task.into()));
                 }
@@ -62,9 +84,8 @@ impl InspectedQueue<'_> {
 
         // During the scans, the task may have moved to a place that was already searched, as by a requeue. So take one
         // more step in the queue and the dead letters. A first step looks the id up in the index, and scans a short stream.
-        for place in places.iter().filter(|place| place.kind != "delayed") {
-            let from_start: &[u8] = &[];
-            if let Some(task) = self.search(place, from_start, id)?.tasks.pop() {
+        for place in self.places().iter().filter(|place| place.kind != "delayed") {
+            if let Some(task) = self.search(place, id)?.tasks.pop() {
                 return Ok(TaskLookup::Found(task.into()));
             }
         }
@@ -72,7 +93,7 @@ impl InspectedQueue<'_> {
     }
 
     /// The places to search, in the order in which tasks move, so that one that moves meanwhile is found in the next place.
-    fn places(&self) -> Vec<Place> {
+    pub(super) fn places(&self) -> Vec<Place> {
         let keys = self.session.keys;
         let place = |kind, keys| Place { kind, keys, cursor: Some(Vec::new()) };
         let queue_keys = vec![
@@ -94,11 +115,9 @@ impl InspectedQueue<'_> {
     }
 
     /// Does one step of the search in a place. Returns the task if it was found, and the cursor for the next step.
-    fn search(&mut self, place: &Place, cursor: &[u8], id: &str) -> Result<ReadStep, Error> {
+    fn search(&mut self, place: &Place, id: &str) -> Result<ReadStep, Error> {
         let Session { store, keys, .. } = self.session;
-        let mut eval = FIND.eval(&Vec::from_iter(place.keys.iter().map(String::as_str)));
-        eval.arg(place.kind).arg(&keys.group).arg(cursor).arg(id).arg(delayed_score(id));
-        self.read_step(&place.keys[0], &eval)
+        self.read_step(&place.keys[0], &place.step(&keys.group, id))
             .map_err(|error| Error::call(format!("look up task {id:?} in queue {:?}", store.name), error))
     }
 }
@@ -118,8 +137,13 @@ pub(in crate::runner::store) fn score_in_id(id: &str) -> Option<String> {
 fn delayed_score(id: &str) -> String {
     match score_in_id(id) {
         Some(score) => score,
-        // These ids mean that the task has had no delay. Any fixed score spares the scan of the whole set.
-        None if parse_id(id).is_some() || FollowUpIds::is_immediate(id) => "0".to_owned(),
-        None => "any".to_owned(),
+        None if may_be_delayed(id) => "any".to_owned(),
+        // Any fixed score spares the scan of the whole set.
+        None => "0".to_owned(),
     }
+}
+
+/// A delayed task's id never has the form of a stream id, or that of an immediate follow-up.
+pub(in crate::runner::store) fn may_be_delayed(id: &str) -> bool {
+    parse_id(id).is_none() && !FollowUpIds::is_immediate(id)
 }

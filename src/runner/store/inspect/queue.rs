@@ -54,11 +54,8 @@ impl InspectionStore<'_> {
         let delayed_sets = self.delayed_sets_of(registry, queue, &store)?;
 
         body(&mut InspectedQueue {
-            session: self.session.for_queue(&store),
             delayed_sets,
-            has_registered_options: registered.is_some(),
-            // Several queues have been a main queue, and the live runners do not single one out.
-            has_other_main: registry.main_queues().len() != 1 && registry.past_main_queues().len() > 1,
+            ..InspectedQueue::new(self.session.for_queue(&store), registry)
         })
     }
 
@@ -101,7 +98,18 @@ impl InspectionStore<'_> {
     }
 }
 
-impl InspectedQueue<'_> {
+impl<'a> InspectedQueue<'a> {
+    /// It includes the shared set wherever that can have the queue's tasks.
+    pub(super) fn new(session: Session<'a>, registry: &Registry) -> Self {
+        Self {
+            delayed_sets: delayed_keys(session.store, registry),
+            has_registered_options: registry.was_served(&session.store.name),
+            // Several queues have been a main queue, and the live runners do not single one out.
+            has_other_main: registry.main_queues().len() != 1 && registry.past_main_queues().len() > 1,
+            session,
+        }
+    }
+
     /// Whether a Go leader moves the group's shared set of delayed tasks to this queue.
     pub(super) fn has_shared_set(&self) -> bool {
         self.delayed_sets.contains(&self.session.keys.delayed)

@@ -14,7 +14,7 @@ use crate::runner::model::{
 use crate::runner::store::Session;
 use crate::runner::store::dead::letter::{delayed, task_id, task_name, without_cut_payload};
 use crate::runner::store::limits::inspect::parse_limit;
-use crate::runner::store::reply::{array, bytes, lossy, malformed, text, unsigned};
+use crate::runner::store::reply::{array, bytes, decode, lossy, malformed, text, unsigned};
 
 /// `[kind, entry, consumer, deliveries]` from a stream, `[kind, entry, error, score]` from a sorted set, or
 /// `[kind, entry, lane, [limit, latest task, postponed until]]` for a task that is held back.
@@ -57,15 +57,26 @@ pub(super) struct ReadStep {
 
 /// Runs a script that returns a cursor and rows.
 pub(super) fn read_rows(session: &mut Session<'_>, key: &str, eval: &Cmd) -> Result<RowStep, CallError> {
-    let (cursor, rows): (Value, Vec<Value>) = session.query(key, eval)?;
-    let rows = Option::from_iter(rows.into_iter().map(Row::parse)).ok_or_else(malformed)?;
-    Ok(RowStep { cursor: bytes(cursor), rows })
+    RowStep::decode(session.send(key, eval)?)
+}
+
+impl RowStep {
+    pub(super) fn decode(reply: Value) -> Result<Self, CallError> {
+        let (cursor, rows): (Value, Vec<Value>) = decode(reply)?;
+        let rows = Option::from_iter(rows.into_iter().map(Row::parse)).ok_or_else(malformed)?;
+        Ok(Self { cursor: bytes(cursor), rows })
+    }
 }
 
 impl InspectedQueue<'_> {
     /// Like [`read_rows`], for the tasks of this queue. The set that the group shares can also have those of others.
     pub(super) fn read_step(&mut self, key: &str, eval: &Cmd) -> Result<ReadStep, CallError> {
-        let RowStep { cursor, rows } = read_rows(&mut self.session, key, eval)?;
+        let step = read_rows(&mut self.session, key, eval)?;
+        self.decode_step(step)
+    }
+
+    pub(super) fn decode_step(&self, step: RowStep) -> Result<ReadStep, CallError> {
+        let RowStep { cursor, rows } = step;
         let tasks = Option::from_iter(rows.into_iter().map(|row| self.decode_row(row)));
 
         let mut tasks: Vec<TaskInfo> = tasks.ok_or_else(malformed)?;

@@ -11,10 +11,10 @@ use super::command::{eval_ending, is_awaited};
 use crate::base::log;
 use crate::redis::{CallError, Outcome};
 use crate::runner::error::Error;
-use crate::runner::model::{Cancellation, DelayedMessage, FollowUpIds, Tag, queue_of_batch};
+use crate::runner::model::{Cancellation, DelayedMessage, Tag, queue_of_batch};
 use crate::runner::store::delayed::sets::is_for_other_queue;
-use crate::runner::store::inspect::find::score_in_id;
-use crate::runner::store::reply::{bytes, decode, malformed, parse_id};
+use crate::runner::store::inspect::find::{may_be_delayed, score_in_id};
+use crate::runner::store::reply::{bytes, decode, malformed};
 use crate::runner::store::{DelayedSet, Script, Session, script};
 
 const CANCEL: Script = script!("settle/cancel");
@@ -154,9 +154,7 @@ impl CancellationStore<'_> {
     /// Cancels a task in the first place that has it: a set of delayed tasks, or the queue.
     fn find_and_cancel(&mut self, id: &str) -> Result<Cancellation, CallError> {
         // The delayed sets come first, so that a task which moves from there to the queue meanwhile is not missed.
-        // A delayed task's id never has the form of a stream id.
-        let may_be_delayed = parse_id(id).is_none() && !FollowUpIds::is_immediate(id);
-        if may_be_delayed {
+        if may_be_delayed(id) {
             let mut removed = BTreeSet::new();
             unless_refused(self.remove_without_search(&[id], Removal::InTurn, &mut removed))?;
             if !removed.is_empty() {

@@ -67,7 +67,7 @@ fn a_purge_deletes_only_what_was_confirmed() {
 }
 
 #[test]
-fn admit_needs_all_and_points_out_other_queues_that_hold_tasks_back() {
+fn admit_needs_all_and_a_queue_if_others_hold_tasks_back() {
     let shop = Shop::new();
     let client = taskrunner::runner::Client::builder(shop.0.url(), "shop")
         .call_limit(CAP)
@@ -79,9 +79,9 @@ fn admit_needs_all_and_points_out_other_queues_that_hold_tasks_back() {
     }
     shop.run("admit").exits(2);
     shop.run("admit --all --queue typo").exits(1);
-    let (out, notes) = shop.run("admit --all").exits(0);
-    assert_has(&(out + &notes), &["admitted 2 tasks", "hold tasks back: --queue urgent"]);
+    assert_has(&shop.run("admit --all").exits(2).1, &["--queue queue", "--queue urgent"]);
     assert_eq!(shop.json("admit --all --queue urgent"), [json!({"admitted": 2, "queue": "urgent"})]);
+    assert_has(&shop.text("admit --all"), &["admitted 2 tasks"]);
     assert_eq!(column(&shop.json("list --state waiting"), "payload"), json!([1, 2, 3, 1, 2, 3]));
 }
 
@@ -128,11 +128,13 @@ fn task_ids_and_dead_letter_ids_are_never_confused() {
         shop.dispatch("mail 1 --queue urgent");
         shop.add_dead_letter("7-0", "5-0");
         shop.add_dead_letter("9-0", "7-0");
-        assert_has(&shop.run("dead list").exits(0).1, &["have dead letters: --queue urgent"]);
         let listed = |which| column(&shop.json(&format!("dead list --queue urgent {which}")), "id");
-        assert_eq!((listed("7-0"), listed("--task-id 7-0")), (json!(["7-0"]), json!(["9-0"])));
+        assert_eq!(
+            [listed("9-0"), listed("5-0"), listed("--task-id 7-0")],
+            [["9-0"], ["7-0"], ["9-0"]].map(Value::from)
+        );
         let change = |which| shop.run(&format!("dead {action} --queue urgent {which}"));
-        assert_has(&change("5-0").exits(1).1, &["use --task-id"]);
+        assert_has(&change("7-0").exits(1).1, &["of the task of another", "--task-id"]);
         change("--task-id=").exits(1);
         change("--task-id 7-0").exits(0);
         assert_eq!(listed(""), json!(["7-0"]));

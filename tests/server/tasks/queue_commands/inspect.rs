@@ -69,7 +69,7 @@ fn one_failing_task_is_retried_by_its_id() {
     ids.iter().for_each(|id| shop.wait_for_state(id, "failing"));
     assert_eq!(runs.try_iter().count(), 2);
     let (out, err) = shop.run(&format!("retry {} 1-0", ids[1])).exits(1);
-    assert_has(&(out + &err), &["retried 1 task", "not waiting for a retry in this queue: 1-0"]);
+    assert_has(&(out + &err), &["retried 1 task", "not waiting for a retry in group \"shop\": 1-0"]);
     assert_eq!(runs.recv_timeout(CAP).as_ref(), Ok(&ids[1]));
 }
 
