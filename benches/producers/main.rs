@@ -1,6 +1,6 @@
 //! Single dispatches from one thread and from 64, with default options, beside those of an earlier commit.
 //!
-//! `cargo bench --bench producers -- COMMIT` takes about three minutes after the builds, and needs the git history. The goals
+//! `cargo bench --bench producers -- COMMIT` takes about five minutes after the builds, and needs the git history. The goals
 //! are for fc26c929. `-- --quick` has one pair of trials for each row.
 
 #![allow(clippy::print_stdout, reason = "a benchmark prints what it has measured")]
@@ -16,8 +16,11 @@ use harness::bench::report::{self, Goal, median, number};
 use harness::bench::{proxy, release};
 use harness::{Replicas, Sentinels, Server};
 
-/// The trial, as built against an earlier commit.
-struct Comparison<'a>(&'a Path);
+struct Comparison<'a> {
+    /// The trial, as built against an earlier commit.
+    earlier: &'a Path,
+    kind: &'a str,
+}
 
 fn main() -> ExitCode {
     let commit = match &report::own_arguments()[..] {
@@ -29,7 +32,7 @@ fn main() -> ExitCode {
         _ => report::exit_with_usage("COMMIT"),
     };
     let earlier = release::build(&commit, "benches/producers/standalone.rs");
-    let comparison = Comparison(&earlier);
+    let comparison = Comparison { earlier: &earlier, kind: "plain" };
     let (unchanged, ms) = (Some(Goal::AtLeast(0.97)), Duration::from_millis);
 
     let server = Server::start();
@@ -39,6 +42,12 @@ fn main() -> ExitCode {
     let distant = proxy::start(&server, ms(1) / 2);
     let url = format!("redis://{}", distant.address);
     comparison.row("64 threads, Redis 1 ms away", &server, &url, 64, Some(Goal::AtLeast(2.0)));
+
+    let (keyed, goal) = (Comparison { kind: "keyed", ..comparison }, Some(Goal::AtLeast(0.8)));
+    keyed.row("1 thread, idempotency keys", &server, &server.plain_url(), 1, goal);
+    server.command(&["CONFIG", "SET", "maxmemory", "1gb"]);
+    server.command(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]);
+    keyed.row("1 thread, idempotency keys under volatile-lru", &server, &server.plain_url(), 1, goal);
 
     let servers = Replicas::start(1);
     let (primary, url) = (&servers.master, servers.master.url());
@@ -65,14 +74,15 @@ impl Comparison<'_> {
         let rate = |program: &Path| {
             primary.command(&["FLUSHALL"]);
             let mut trial = Command::new(program);
-            let output = trial.args(["trial", url, &threads.to_string()]).stderr(Stdio::inherit()).output();
+            let output =
+                trial.args(["trial", url, &threads.to_string(), self.kind]).stderr(Stdio::inherit()).output();
             let output = output.expect("the trial starts");
             String::from_utf8_lossy(&output.stdout).trim().parse::<f64>().expect("the trial succeeds")
         };
 
         let (mut new, mut old) = (Vec::new(), Vec::new());
         for round in 0..if report::is_quick() { 1 } else { 15 } {
-            let mut pair = [(&*own, &mut new), (self.0, &mut old)];
+            let mut pair = [(&*own, &mut new), (self.earlier, &mut old)];
             pair.rotate_left(round % 2);
             for (program, rates) in pair {
                 rates.push(rate(program));
