@@ -186,7 +186,7 @@ impl Queue {
     ///
     /// Lower it with care in a rolling deploy: an instance whose delay is shorter than the others' heartbeat interval
     /// reclaims tasks that are still running. An instance that has not reached Redis for nine tenths of the delay
-    /// [asks its runs to end](crate::runner::Context::is_cancelled).
+    /// [asks those runs to end](crate::runner::Context::is_cancelled) that are unique or have a concurrency limit.
     ///
     /// Defaults to 30 s.
     ///

@@ -13,7 +13,7 @@
 //! | `tr-call` | Takes one queue through a step of the stop, or on a cluster reads its metrics | with that step |
 //! | `tr-snapshot` | In a `Monitor`: reads some of the groups | with the snapshot |
 //! | `tr-spare` | Keeps room for other threads while the pool grows | once the pool has grown |
-//! | `tr-stop` | Stops the elector | with the elector |
+//! | `tr-stop` | Stops the elector, or returns the fetched tasks | with that step |
 //! | `tr-closures`, `tr-policy`, `tr-events` | Call `unique_by` for the leader, the capacity policy, and the other callbacks | after the last call |
 //! | `tr-measured` | Calls `on_measured` and `on_long_queue`, if there is also an `on_error` | after the last call |
 //!

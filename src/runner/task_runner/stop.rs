@@ -24,6 +24,8 @@ const THREAD_END: Duration = Duration::from_millis(500);
 const TIME_TO_RETURN: Duration = Duration::from_secs(1);
 /// For how long tasks go on undisturbed at most, by default.
 const LONGEST_UNDISTURBED: Duration = Duration::from_secs(30);
+/// For how long a stop waits for a server that is away, however long its grace period is.
+const LONGEST_OUTAGE: Duration = Duration::from_mins(5);
 
 /// The first call of `stop`, for which later ones wait.
 pub(super) struct StopState {
@@ -67,7 +69,7 @@ impl TaskRunner {
     /// It blocks for the grace, if running tasks and storing their outcomes take that long, or for the elector's
     /// [stop](crate::election::Elector::stop), whichever is longer; and then for at most five
     /// [call limits](crate::runner::Builder::call_limit) and two seconds. If the server cannot be reached, it keeps trying
-    /// to acknowledge what is done until the grace has ended, and then once more.
+    /// to acknowledge what is done until the grace has ended, for at most five minutes, and then once more.
     ///
     /// A stop stores the outcome of every finished task, for as long as Redis accepts them and the grace period lasts. To keep
     /// that short, a runner pauses fetching from a queue while 2,500 outcomes of one kind, such as dead letters, wait to be stored.
@@ -172,12 +174,24 @@ impl TaskRunner {
         }
         let mut errors = Vec::new();
         let mut stop_tasks = || {
-            // One that still waits for the server, as during a failover, ends with the other threads.
-            self.threads.fetchers.join(&GracePeriod::of(settings.call_limit));
-            // Before the wait for running tasks, so that other instances can begin these.
-            let returned = self.return_entries();
-            pool.join(&periods.undisturbed);
-            self.instance.interrupt_tasks();
+            let hand_back = || {
+                // One that still waits for the server, as during a failover, ends with the other threads.
+                self.threads.fetchers.join(&GracePeriod::of(settings.call_limit));
+                self.return_entries()
+            };
+            let interrupt_in_time = || {
+                pool.join(&periods.undisturbed);
+                self.instance.interrupt_tasks();
+            };
+            // Other instances can begin those entries meanwhile, and a server that hangs does not delay the request to end.
+            let returned = if self.instance.interrupting.is_set() {
+                hand_back()
+            } else {
+                let (returned, ()) = run_in_parallel(named_thread("tr-stop"), hand_back, interrupt_in_time);
+                returned.unwrap_or_else(|_| {
+                    Err(Error::new(ErrorKind::System, "returning fetched tasks panicked"))
+                })
+            };
             let mut running = pool.join(&periods.grace);
             let waited = Instant::now().saturating_duration_since(from);
             let is_worker = pool.has_current();
@@ -229,7 +243,8 @@ impl TaskRunner {
         let deadline = |queue: &QueueState| {
             // A queue may have to wait for the flush of another.
             let last_success = queues.iter().map(|it| it.settler.last_success()).fold(began, Instant::max);
-            let last_try = if queue.settler.is_refused() { last_success } else { Instant::NEVER };
+            let last_try =
+                if queue.settler.is_refused() { last_success } else { last_success + LONGEST_OUTAGE };
             last_try.min(grace.end()).max(began) + settings.call_limit + LONGEST_PAUSE
         };
 

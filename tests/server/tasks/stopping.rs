@@ -58,6 +58,29 @@ fn a_longer_run_is_asked_to_end_within_the_grace() -> TaskResult {
 }
 
 #[test]
+fn a_server_that_hangs_does_not_delay_the_request_to_end() -> TaskResult {
+    let (server, (event, events)) = (Server::start(), unbounded());
+    let link = Proxy::to(&server);
+    let run = move |context: &Context, ()| {
+        event.send("began")?;
+        context.cancelled().recv_timeout(2 * CAP).ok();
+        event.send("asked")
+    };
+    let runner = runner_at(&link.url()).task("export", run).start()?;
+    runner.dispatch("export", &())?;
+    assert_eq!(events.recv_timeout(CAP), Ok("began"));
+
+    link.hold();
+    thread::scope(|scope| {
+        scope.spawn(|| runner.stop(Duration::from_secs(2)));
+        // A call hangs for twice as long.
+        assert_eq!(events.recv_timeout(CAP / 2), Ok("asked"));
+        link.pass();
+    });
+    Ok(())
+}
+
+#[test]
 fn a_run_with_a_checkpoint_is_asked_to_end_at_once_also_if_it_saves_during_the_stop() -> TaskResult {
     let (server, (event, events), (go, may_go)) = (Server::start(), unbounded(), unbounded());
     let run = move |context: &Context, saves_late: bool| -> TaskResult {

@@ -37,7 +37,8 @@ impl Context {
     /// Saves a cursor, which the task's next run gets from [`checkpoint`](Self::checkpoint) after a deploy, a crash or
     /// a retry. It is deleted when the task ends, or 30 days after the last write.
     ///
-    /// Once a run has saved one, a [stop](crate::runner::TaskRunner::stop) no longer waits for it to finish, but asks it to end.
+    /// Once a run has saved one, a [stop](crate::runner::TaskRunner::stop) asks it to end at once, unless you have set
+    /// [`interrupt_after`](crate::runner::Builder::interrupt_after).
     ///
     /// It waits for the replicas, and is repeated for up to two call limits if a failover or a lost connection interrupts it.
     ///
