@@ -2,11 +2,12 @@
 
 mod wait;
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use super::workflow::listener::EndListener;
-use crate::base::{Instant, PerProcess, locked};
+use crate::base::{Instant, PerProcess, locked, log};
 use crate::runner::error::Error;
 use crate::runner::model::{
     AnyTask, BatchInfo, Cancellation, Completion, DeclaredSchedule, DelayedDraft, Fingerprint, PreparedTask,
@@ -32,6 +33,8 @@ pub(super) struct RedisQueue {
     registered: Mutex<Option<Instant>>,
     /// When the server was last found to evict no task, and what else it may evict.
     eviction_checked: Mutex<Option<(Instant, Eviction)>>,
+    /// How many idempotency keys it has sent with a copy.
+    copies: AtomicUsize,
     listener: PerProcess<Arc<EndListener>>,
 }
 
@@ -87,6 +90,7 @@ impl RedisQueue {
             shared,
             registered: Mutex::default(),
             eviction_checked: Mutex::default(),
+            copies: AtomicUsize::new(0),
             listener: PerProcess::default(),
         }
     }
@@ -104,7 +108,7 @@ impl RedisQueue {
         self.with_session(|session| {
             let began = Instant::now();
             let mut tasks = tasks.peekable();
-            let has_key = || matches!(tasks.peek(), Some(Ok(task)) if task.fingerprint.is_some());
+            let has_key = matches!(tasks.peek(), Some(Ok(task)) if task.fingerprint.is_some());
             let eviction = match self.check_eviction(session, has_key) {
                 Ok(eviction) => eviction,
                 Err(error) => return Ok(tasks.map(|task| task.and(Err(error.clone()))).collect()),
@@ -125,6 +129,9 @@ impl RedisQueue {
                 let spent = if added.len() == 1 { began.elapsed() } else { Duration::ZERO };
                 // The tasks are in the queue even if this fails, and a runner that serves it registers it, too.
                 self.registry(session, self.shared.call_limit.saturating_sub(spent)).ok();
+                if has_key {
+                    self.delete_ended_copies(session, eviction, added.len());
+                }
             }
             Ok(added)
         })
@@ -143,7 +150,7 @@ impl RedisQueue {
 
             let call_limit = self.shared.call_limit;
             let began = Instant::now();
-            let checked = self.check_eviction(session, || dispatch.has_idempotency_key);
+            let checked = self.check_eviction(session, dispatch.has_idempotency_key);
             let eviction = *checked.as_ref().unwrap_or(&Eviction::Harmless);
             let registry =
                 checked.and_then(|_| self.registry(session, call_limit.saturating_sub(began.elapsed())));
@@ -174,7 +181,11 @@ impl RedisQueue {
             if is_single && drafts.peek().is_some() {
                 session.connection.set_deadline(Instant::now() + time_left);
             }
-            Ok(session.delayed().dispatch(self.shared.replicas, task, set, due, drafts))
+            let added = session.delayed().dispatch(self.shared.replicas, task, set, due, drafts);
+            if dispatch.has_idempotency_key && added.iter().any(Result::is_ok) {
+                self.delete_ended_copies(session, eviction, added.len());
+            }
+            Ok(added)
         })
     }
 
@@ -197,7 +208,7 @@ impl RedisQueue {
     pub(super) fn change_batch(&self, id: &str, change: &BatchChange) -> Result<Option<bool>, Error> {
         self.with_session(|session| {
             if matches!(change, BatchChange::Open(_)) {
-                self.check_eviction(session, || false)?;
+                self.check_eviction(session, false)?;
             }
             let was_unfinished = session.batches().change(self.shared.replicas, id, change)?;
             if matches!(change, BatchChange::Open(_)) {
@@ -214,7 +225,7 @@ impl RedisQueue {
 
     pub(super) fn set_schedule(&self, schedule: &DeclaredSchedule) -> Result<(), Error> {
         self.with_session(|session| {
-            self.check_eviction(session, || false)?;
+            self.check_eviction(session, false)?;
             session.schedules().set_in_group(schedule, self.shared.replicas)
         })
     }
@@ -255,21 +266,29 @@ impl RedisQueue {
     /// Fails if the server may evict what is sent next. One that has passed lately is not asked.
     ///
     /// A dispatch with an idempotency key outlasts one failed call, so this is repeated for it too.
-    fn check_eviction(
-        &self,
-        session: &mut Session<'_>,
-        has_key: impl FnOnce() -> bool,
-    ) -> Result<Eviction, Error> {
+    fn check_eviction(&self, session: &mut Session<'_>, has_key: bool) -> Result<Eviction, Error> {
         let last = *locked(&self.eviction_checked);
         if let Some((_, eviction)) = last.filter(|(at, _)| at.elapsed() < CHECK_EVICTION_EVERY) {
             return Ok(eviction);
         }
         let eviction = match session.check_eviction() {
-            Err(error) if error.may_pass() && has_key() => session.check_eviction()?,
+            Err(error) if error.may_pass() && has_key => session.check_eviction()?,
             result => result?,
         };
         *locked(&self.eviction_checked) = Some((Instant::now(), eviction));
         Ok(eviction)
+    }
+
+    /// Does this client's share of the clean-up, after it has sent this many idempotency keys.
+    fn delete_ended_copies(&self, session: &mut Session<'_>, eviction: Eviction, sent: usize) {
+        if eviction == Eviction::OfExpiringKeys {
+            let before = self.copies.fetch_add(sent, Ordering::Relaxed);
+            // A minimal ACL leaves it to the leader.
+            session
+                .dispatch()
+                .keep_pace_with(before..before + sent)
+                .unwrap_or_else(|error| log::debug!("{error}"));
+        }
     }
 
     /// The queue's store with the options that its runners have registered, if those can be read quickly.

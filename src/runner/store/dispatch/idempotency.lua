@@ -1,7 +1,7 @@
 -- The idempotency keys of the tasks that a script adds. Each holds the id of the first task, until its window ends.
 -- `keys` has none, or three for each task: its own, the one that formats 4 and 5 stored, which is often the same, and its *copy*.
 -- A copy has no expiry, so a server cannot evict it. It holds `<end of the window in Unix ms> <id>`. Copies are written only if
--- `keys` ends with one more: the sorted set of their digests by that end, through which the leader deletes them.
+-- `keys` ends with one more: the sorted set of their digests by that end, through which they are deleted.
 -- The window is in ms.
 --#include "../../../lua/time.lua"
 

@@ -3,10 +3,13 @@
 //! A *fingerprint* is the digest of a task's idempotency key. It names three keys in Redis: the task's own, the one that
 //! formats 4 and 5 stored, which is only read, and a *copy* that a server cannot evict. The *window* is for how long a key counts.
 
+use std::ops::Range;
+use std::time::SystemTime;
+
 use redis::{Cmd, cmd};
 
 use super::DispatchStore;
-use crate::base::millis;
+use crate::base::{Instant, millis, unix_ms};
 use crate::runner::error::Error;
 use crate::runner::model::Fingerprint;
 use crate::runner::store::script::FenceCheck;
@@ -16,6 +19,12 @@ const RELEASE_COPIES: Script = script!("dispatch/release_copies");
 
 /// How many copies one script releases.
 const MAX_COPIES: usize = 500;
+
+#[derive(Clone, Copy, PartialEq)]
+enum Copies {
+    Ended,
+    All,
+}
 
 impl QueueKeys {
     /// The idempotency keys of these tasks, and their window in ms. Either all tasks have a fingerprint, or none does.
@@ -38,8 +47,7 @@ impl QueueKeys {
 impl DispatchStore<'_> {
     /// Deletes some copies whose window has ended. Returns whether there may be more.
     pub(crate) fn delete_ended_copies(&mut self, fence: &ChoreFence<'_>) -> Result<bool, ChoreError> {
-        let releases_all = false;
-        let Some(eval) = self.release_first(releases_all, |keys| fence.eval(RELEASE_COPIES, keys))? else {
+        let Some(eval) = self.release_first(Copies::Ended, |keys| fence.eval(RELEASE_COPIES, keys))? else {
             return Ok(false);
         };
         let (ends, action) = (self.session.keys.idempotency_ends(), self.releasing());
@@ -47,14 +55,30 @@ impl DispatchStore<'_> {
         Ok(released == MAX_COPIES)
     }
 
+    /// Lets a producer delete its share of the ended copies, since a Go leader deletes none. `written` are the positions of
+    /// the copies that it has just added, among all that it has.
+    pub(crate) fn keep_pace_with(&mut self, written: Range<usize>) -> Result<(), Error> {
+        let batches_after = |count: usize| count.div_ceil(MAX_COPIES / 2);
+        let batches = batches_after(written.end) - batches_after(written.start);
+        // The caller's dispatch has succeeded, and should not wait long for this.
+        let end = Instant::now() + self.session.call_limit() / 4;
+        let store = self.session.store;
+        self.session
+            .connection
+            .until(end, |connection| store.session(connection).dispatch().release(Copies::Ended, batches))
+    }
+
     /// Lets all copies expire with their window, since no leader will delete them.
     pub(in crate::runner::store) fn let_copies_expire(&mut self) -> Result<(), Error> {
-        let (ends, releases_all) = (self.session.keys.idempotency_ends(), true);
-        let unfenced = |keys: &[&str]| RELEASE_COPIES.eval_behind(FenceCheck::None, keys);
-        while let Some(eval) = self.release_first(releases_all, unfenced)? {
-            let released: usize =
-                self.session.query(&ends, &eval).map_err(|error| Error::call(self.releasing(), error))?;
-            if released < MAX_COPIES {
+        self.release(Copies::All, usize::MAX)
+    }
+
+    fn release(&mut self, which: Copies, most_batches: usize) -> Result<(), Error> {
+        for _ in 0..most_batches {
+            let unfenced = |keys: &[&str]| RELEASE_COPIES.eval_behind(FenceCheck::None, keys);
+            let Some(eval) = self.release_first(which, unfenced)? else { break };
+            let released = self.session.query::<usize>(&self.session.keys.idempotency_ends(), &eval);
+            if released.map_err(|error| Error::call(self.releasing(), error))? < MAX_COPIES {
                 break;
             }
         }
@@ -64,12 +88,15 @@ impl DispatchStore<'_> {
     /// The call that releases the copies which end first. `None` if there is none.
     fn release_first(
         &mut self,
-        releases_all: bool,
+        which: Copies,
         eval_on: impl Fn(&[&str]) -> Cmd,
     ) -> Result<Option<Cmd>, Error> {
         let keys = self.session.keys;
-        let ends = keys.idempotency_ends();
-        let first = self.session.query(&ends, cmd("ZRANGE").arg(&ends).arg(0).arg(MAX_COPIES - 1));
+        let (ends, releases_all) = (keys.idempotency_ends(), which == Copies::All);
+        // The script checks them by the server's clock.
+        let until = if releases_all { u64::MAX } else { unix_ms(SystemTime::now()) };
+        let range = cmd("ZRANGE").arg(&ends).arg((0, until, "BYSCORE", "LIMIT", 0, MAX_COPIES)).take();
+        let first = self.session.query(&ends, &range);
         let digests: Vec<String> = first.map_err(|error| Error::call(self.releasing(), error))?;
         if digests.is_empty() {
             return Ok(None);
