@@ -101,6 +101,10 @@ pub use crate::schedule::{Missed, Schedule};
 pub(crate) use client::{GroupOrphans, ServerQueues};
 pub(crate) use task_runner::page::PageWriter;
 
+// For the commands that cover several queues.
+#[cfg(feature = "cli")]
+pub(crate) use store::is_denied;
+
 // For `check --tasks`, which deletes its scratch group by name.
 #[cfg(feature = "cli")]
 pub(crate) use store::{DelayedSet, QueueKeys, beside, replication, unique_lock};

@@ -43,7 +43,7 @@ pub use lifecycle::Cancellation;
 pub use limit::LimitInfo;
 pub(crate) use listing::Cutoff;
 pub use listing::{DeadLetter, DeadLetterFilter, DelayedTaskInfo, FailingTask, Requeued};
-pub(crate) use locations::{Location, Locations, Sought};
+pub(crate) use locations::{Location, Locations, Sought, is_task_id};
 pub use retention::Retention;
 pub use retry::Retry;
 pub use schedule::ScheduleInfo;

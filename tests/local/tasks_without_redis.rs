@@ -341,7 +341,8 @@ fn locks_and_cancellation_apply_to_one_queue() {
     let id = task.dispatch(&bulk, &1).expect("the lock is free");
     task.dispatch(&client, &2).expect("this queue has its own lock");
     assert_eq!(task.dispatch(&bulk, &3).expect_err("it is locked").kind(), ErrorKind::Duplicate);
-    let outcomes = [&*client, &bulk].map(|client| client.cancel(&id).expect("an outcome"));
+    let own = client.for_queue("queue").expect("a valid name");
+    let outcomes = [&own, &bulk].map(|client| client.cancel(&id).expect("an outcome"));
     assert_eq!(outcomes, [Cancellation::NotFound, Cancellation::Removed]);
 }
 

@@ -120,7 +120,7 @@ pub(crate) struct QueueOptions {
     #[arg(long, value_name = "PREFIX")]
     pub(crate) prefix: Option<String>,
 
-    /// The queue's name [default: queue; ids and lists cover all queues]
+    /// The queue's name [default: queue; but a task's id and lists of tasks cover all]
     #[arg(long, value_name = "QUEUE")]
     queue: Option<String>,
 

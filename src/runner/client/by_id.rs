@@ -11,7 +11,8 @@ impl Client {
     /// For each id, the queues that have it. Where the group has no other queue, it may look for nothing.
     pub(crate) fn locate(&self, ids: &[&str], sought: Sought) -> Result<Vec<Locations>, Error> {
         let others = self.other_known_queues();
-        if others.is_none() && matches!(sought, Sought::Task | Sought::LetterOfTask) {
+        let has_no_choice = others.is_none() && matches!(sought, Sought::Task | Sought::LetterOfTask);
+        if has_no_choice || !ids.iter().any(|id| sought.as_task(id) || sought.as_letter(id)) {
             return Ok(vec![Locations::default(); ids.len()]);
         }
         self.backend().locate(others.as_deref(), ids, sought)
@@ -88,18 +89,18 @@ impl Client {
         sought: Sought,
     ) -> Result<(String, Option<String>), Error> {
         let own = self.queue_name();
-        let is_own_letter =
-            |location: &&Location| location.queue == own && location.letter.as_deref() == Some(id);
-        let location = match locations.found.iter().find(is_own_letter) {
-            Some(location) if sought == Sought::ListedLetter => Some(location),
-            _ => locations.only(id)?,
+        let found = locations.only(id)?.cloned();
+
+        // Another queue's denial may be meant. A filter by task ids needs no lookup in its own.
+        let matters = |(queue, error): &(String, Error)| {
+            !is_denied(error) || (queue == own && sought != Sought::LetterOfTask)
         };
-        if let Some(location) = location {
-            return Ok((location.queue.clone(), location.letter.clone()));
-        }
-        match locations.unsearched.into_iter().find(|(queue, error)| queue != own && !is_denied(error)) {
-            Some((_, error)) => Err(error),
-            None => Ok((own.to_owned(), None)),
+        let failure = locations.unsearched.into_iter().find(matters);
+        match (found, failure) {
+            // A letter's id may be in the unsearched queue too.
+            (found, Some((_, error))) if found.is_none() || sought.as_letter(id) => Err(error),
+            (Some(Location { queue, letter }), _) => Ok((queue, letter)),
+            (None, _) => Ok((own.to_owned(), None)),
         }
     }
 }

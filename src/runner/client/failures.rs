@@ -83,8 +83,8 @@ impl Client {
 /// # Dead letters
 ///
 /// A task that has failed for good is kept as a *dead letter*, with its payload and error.
-/// These methods cover this client's queue. For another one, use [`for_queue`](Self::for_queue). A filter with ids finds
-/// its letters in any queue.
+/// These methods cover this client's queue. For another one, use [`for_queue`](Self::for_queue). A task's id finds
+/// its letter in any queue.
 impl Client {
     /// Lists at most `limit` of the dead letters that the filter selects, the newest at the beginning. These are the tasks
     /// that were given up and that no [callback](crate::runner::Builder::on_failed_task) took care of.

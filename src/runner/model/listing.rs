@@ -114,11 +114,10 @@ impl DeadLetterFilter {
         }
     }
 
-    /// The dead letters with these [ids](DeadLetter::id). The id that a task's dispatch has returned also names its letter.
-    /// If that is a [plain stream id](crate::guide::dispatching#ids), use [`task_id`](Self::task_id) instead.
+    /// The dead letters with these [ids](DeadLetter::id), in the client's queue.
     ///
-    /// A client finds them in any queue, unless it is [for one queue](crate::runner::Client::for_queue). If its own queue has no
-    /// such letter and several others do, the call fails.
+    /// The id that a task's dispatch has returned also names its letter, in any queue of the group. If that is a
+    /// [plain stream id](crate::guide::dispatching#ids), use [`task_id`](Self::task_id) instead.
     pub fn ids<S: Into<String>>(ids: impl IntoIterator<Item = S>) -> Self {
         let mut seen = HashSet::new();
         let ids = ids.into_iter().map(Into::into).filter(|id: &String| seen.insert(id.clone())).collect();

@@ -12,11 +12,14 @@ pub(crate) enum Sought {
     Task,
     /// The dead letter of the task with this id.
     LetterOfTask,
-    /// The same, but a plain id is the letter's own, as a client has listed it. So its own queue comes first.
+    /// The same, but a plain id is a letter's own, in the client's queue. So a repeat can select no other letter.
     ListedLetter,
-    /// The dead letter with this id, and that of the task with it.
-    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only a command takes either"))]
-    AnyLetter,
+    /// The same, but that letter can be in any queue.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only a command lists all queues"))]
+    Letter,
+    /// The same, but a plain id can also be a task's. Not for a deletion, which a wrong guess would make final.
+    #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only a command lists all queues"))]
+    LetterOrItsTask,
 }
 
 /// Where one id was found.
@@ -37,12 +40,12 @@ pub(crate) struct Location {
 impl Sought {
     /// Whether it looks for a dead letter whose own id this is.
     pub(crate) fn as_letter(self, id: &str) -> bool {
-        matches!(self, Self::ListedLetter | Self::AnyLetter) && is_plain(id)
+        matches!(self, Self::Letter | Self::LetterOrItsTask) && is_plain(id)
     }
 
     /// Whether it looks for a task with this id, dead or not.
     pub(crate) fn as_task(self, id: &str) -> bool {
-        self != Self::ListedLetter || !is_plain(id)
+        !matches!(self, Self::ListedLetter | Self::Letter) || !is_plain(id)
     }
 }
 
@@ -61,7 +64,8 @@ impl Locations {
         match (self.found.len(), queues.len()) {
             (..=1, _) => Ok(self.found.first()),
             (_, 1) => Err(Error::options(format!(
-                "{id} is the id of one dead letter, and of the task of another; choose by the task's id, with --task-id"
+                "{id} is the id of one dead letter, and of the task of another; look up the task id of the one that you mean \
+                 in `queue dead list`, and pass it with --task-id"
             ))),
             _ => Err(Error::options(format!(
                 "each of the queues {queues:?} has the id {id}; choose one with for_queue(), or with --queue in a command"
@@ -70,8 +74,19 @@ impl Locations {
     }
 }
 
+/// Whether this has the form of any task's id.
+pub(crate) fn is_task_id(id: &str) -> bool {
+    let is_stream_id = id.split_once('-').is_some_and(|(ms, number)| is_number(ms) && is_number(number));
+    let is_follow_up =
+        id.strip_prefix("then-").is_some_and(|rest| rest.bytes().all(|it| it.is_ascii_graphic()));
+    is_stream_id || is_follow_up || uuid::Uuid::try_parse(id).is_ok()
+}
+
+fn is_number(text: &str) -> bool {
+    text.parse::<u64>().is_ok() && text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
 /// The ids that a dispatch chooses have ten digits after the time.
 fn is_plain(id: &str) -> bool {
-    let is_number = |text: &str| text.parse::<u64>().is_ok();
     id.split_once('-').is_some_and(|(ms, number)| is_number(ms) && is_number(number) && number.len() < 10)
 }

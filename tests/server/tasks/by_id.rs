@@ -93,7 +93,7 @@ fn a_failing_task_is_retried_and_a_dead_one_is_requeued_by_its_id() {
 }
 
 #[test]
-fn the_id_of_a_letter_that_a_client_has_listed_means_that_letter() -> TaskResult {
+fn the_id_of_a_letter_that_a_client_has_listed_means_no_other_letter() -> TaskResult {
     let server = Server::start();
     let client = client_at(&server.url());
     mail().dispatch(&client, &1)?;
@@ -101,7 +101,9 @@ fn the_id_of_a_letter_that_a_client_has_listed_means_that_letter() -> TaskResult
         server.command(&["XADD", stream, "5-0", "payload", "{}", "error", "bad"]);
     }
 
-    assert_eq!(client.delete_dead_letters(&DeadLetterFilter::ids(["5-0"]))?, 1);
+    for deleted in [1, 0] {
+        assert_eq!(client.delete_dead_letters(&DeadLetterFilter::ids(["5-0"]))?, deleted);
+    }
     assert_eq!(
         ["g:queue:dead", "g:urgent:dead"].map(|stream| server.command(&["XLEN", stream]).int()),
         [0, 1]
@@ -130,6 +132,31 @@ fn a_repeated_deletion_takes_no_letter_whose_task_has_the_deleted_ones_id() -> T
     for deleted in [1, 0] {
         assert_eq!(client_at(&server.url()).delete_dead_letters(&DeadLetterFilter::ids(["7-0"]))?, deleted);
     }
+    Ok(())
+}
+
+#[test]
+fn a_delayed_task_of_go_is_cancelled_although_two_queues_could_get_it() -> TaskResult {
+    let server = Server::start();
+    for main in ["queue", "other"] {
+        server.command(&["HSET", "taskrunner:g:queues", main, "1798775668960 1798775668960"]);
+    }
+    let task = r#"{"id":"of-go","task":"mail","time":4102444800,"payload":1}"#;
+    server.command(&["ZADD", "taskrunner:g:delayed_tasks", "4102444800", task]);
+
+    assert_eq!(client_at(&server.url()).cancel("of-go")?, Cancellation::Removed);
+    Ok(())
+}
+
+#[test]
+fn a_lookup_that_fails_is_an_error_and_not_an_empty_result() -> TaskResult {
+    let server = Server::start();
+    let client = client_at(&server.url());
+    let id = mail().dispatch(&client, &1)?;
+    server.command(&["SET", "g:urgent:dead", "no stream"]);
+
+    let error = client.requeue(&DeadLetterFilter::ids([id])).expect_err("that queue may have it");
+    assert!(error.to_string().contains("\"urgent\""), "{error}");
     Ok(())
 }
 

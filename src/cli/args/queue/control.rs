@@ -65,8 +65,9 @@ The retry counts as a normal attempt. Tasks with no attempts left are dead
 letters; run them again with `taskrunner queue dead requeue`.
 
 Exit status:
-  0  success, even if no task matched
-  1  Redis timed out or returned an error, or standard output was closed
+  0  success, even if --task or --all matched nothing
+  1  an id was not found or is in several queues, Redis timed out or returned
+     an error, or standard output was closed
   2  invalid option or URL, neither --task nor --all was given, or --queue is
      needed";
 

@@ -7,7 +7,7 @@ use super::{ListOptions, QUEUE_NOTES, QueueOptions};
 use crate::cli::args::{duration, usage};
 use crate::cli::output::CliError;
 use crate::runner::DeadLetterFilter;
-use crate::runner::model::Cutoff;
+use crate::runner::model::{Cutoff, is_task_id};
 
 #[derive(Subcommand)]
 pub(crate) enum DeadCommand {
@@ -132,9 +132,9 @@ fn cutoff(text: &str) -> Result<Cutoff, String> {
     }
 }
 
+/// Letters have stream ids, as many tasks do.
 fn id(text: &str) -> Result<String, String> {
-    let is_id = text.contains('-') && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    match is_id {
+    match is_task_id(text) {
         true => Ok(text.to_owned()),
         false => {
             Err("an id is written like 1797530744294-0; `taskrunner queue dead list` shows them".to_owned())

@@ -69,6 +69,7 @@ fn cancel_all(
         return Ok(());
     }
     target.note_if_missing(console);
+    target.note_unreadable_queues(console);
     let (place, missing) = (target.describe_scope(), missing.join(", "));
     Err(CliError::Runtime(format!(
         "these tasks have ended, are dead letters, or were never in {place}: {missing}"

@@ -27,17 +27,18 @@ pub(super) fn list(options: &DeadListOptions, console: &Console) -> Result<(), C
     // One more, which shows whether there are others.
     let limit = list.limit.saturating_add(u32::from(list.limit > 0));
     console.begin("listing dead letters");
-    let mut found = Vec::new();
+    let (mut found, mut outcome) = (Vec::new(), Ok(()));
     if which.has_ids() {
-        for (client, filter) in split(&target, &filter)? {
+        for (client, filter) in split(&target, &filter, Sought::Letter)? {
             let letters = client.dead_letters(&filter, limit).map_err(read_error)?;
             found.extend(letters.into_iter().map(|letter| (client.queue_name().to_owned(), letter)));
         }
     } else {
-        found = target.read_each(console, has_letters, |client| client.dead_letters(&filter, limit))?;
-        if found.iter().any(|(queue, _)| queue != target.queue()) {
-            found.sort_by_key(|(_, letter)| Reverse(letter.failed_at));
-        }
+        (found, outcome) =
+            target.read_each(console, has_letters, |client| client.dead_letters(&filter, limit))?;
+    }
+    if found.iter().any(|(queue, _)| *queue != found[0].0) {
+        found.sort_by_key(|(_, letter)| Reverse(letter.failed_at));
     }
     let shown = found.iter().take(list.limit as usize);
     let mut lines: Vec<_> =
@@ -52,12 +53,12 @@ pub(super) fn list(options: &DeadListOptions, console: &Console) -> Result<(), C
     if found.is_empty() {
         target.note_if_missing(console);
     }
-    Ok(())
+    outcome
 }
 
 pub(super) fn requeue(options: &DeadChangeOptions, console: &Console) -> Result<(), CliError> {
     let (filter, target) = (options.filter()?, Target::open(&options.target)?);
-    let parts = parts_to_change(&target, options, &filter, console)?;
+    let parts = parts_to_change(&target, options, &filter, Sought::LetterOrItsTask, console)?;
     if options.dry_run {
         return dry_run("requeue", &parts, Client::preview_requeue, &target, options, console);
     }
@@ -95,7 +96,7 @@ pub(super) fn requeue(options: &DeadChangeOptions, console: &Console) -> Result<
 
 pub(super) fn delete(options: &DeadChangeOptions, console: &Console) -> Result<(), CliError> {
     let (filter, target) = (options.filter()?.for_deletion(), Target::open(&options.target)?);
-    let parts = parts_to_change(&target, options, &filter, console)?;
+    let parts = parts_to_change(&target, options, &filter, Sought::Letter, console)?;
     if options.dry_run {
         let preview =
             |client: &Client, filter: &DeadLetterFilter| Ok((client.count_dead_letters(filter)?, 0));
@@ -117,8 +118,12 @@ fn has_letters(stats: &Stats) -> bool {
     stats.dead_letters > 0
 }
 
-fn split(target: &Target<'_>, filter: &DeadLetterFilter) -> Result<Vec<QueueFilter>, CliError> {
-    target.client.split_filter(filter, Sought::AnyLetter).map_err(read_error)
+fn split(
+    target: &Target<'_>,
+    filter: &DeadLetterFilter,
+    sought: Sought,
+) -> Result<Vec<QueueFilter>, CliError> {
+    target.client.split_filter(filter, sought).map_err(read_error)
 }
 
 /// Ids select letters in any queue. Other options do so in one, and must not pass over others.
@@ -126,6 +131,7 @@ fn parts_to_change(
     target: &Target<'_>,
     options: &DeadChangeOptions,
     filter: &DeadLetterFilter,
+    sought: Sought,
     console: &Console,
 ) -> Result<Vec<QueueFilter>, CliError> {
     if !options.which.has_ids() {
@@ -133,7 +139,7 @@ fn parts_to_change(
             Ok(!client.dead_letters(filter, 1)?.is_empty())
         })?;
     }
-    split(target, filter)
+    split(target, filter, sought)
 }
 
 /// Prints what `action` would do. `preview` counts the letters that it would take by their task, and those that it would skip.
@@ -169,6 +175,9 @@ fn dry_run(
     }
     if count == 0 {
         target.note_if_missing(console);
+        if options.which.has_ids() {
+            target.note_unreadable_queues(console);
+        }
     }
     Ok(())
 }
@@ -198,6 +207,9 @@ fn print_total(
     }
     if count == 0 {
         target.note_if_missing(console);
+        if options.which.has_ids() {
+            target.note_unreadable_queues(console);
+        }
     }
     Ok(())
 }
@@ -215,11 +227,12 @@ fn missing_task_ids(parts: &[QueueFilter]) -> Result<Vec<String>, CliError> {
 
 fn check_all_found(parts: &[QueueFilter], count: u64, missing_task_ids: &[String]) -> Result<(), CliError> {
     const WHY: &str = "there is no such dead letter, or the other options exclude it";
+    const HINT: &str = "for the id of a task that another program has added, use --task-id";
     let ids = Vec::from_iter(parts.iter().flat_map(|(_, filter)| filter.ids.iter().flatten()));
     Err(CliError::Runtime(match ((ids.len() as u64).saturating_sub(count), &ids[..]) {
         (0, _) if missing_task_ids.is_empty() => return Ok(()),
         (0, _) => format!("nothing found for --task-id {}: {WHY}", missing_task_ids.join(", ")),
-        (_, [id]) => format!("{id} was not found: {WHY}"),
-        (missing, _) => format!("{missing} of the {} ids were not found: {WHY}", ids.len()),
+        (_, [id]) => format!("{id} was not found: {WHY}; {HINT}"),
+        (missing, _) => format!("{missing} of the {} ids were not found: {WHY}; {HINT}", ids.len()),
     }))
 }

@@ -1,5 +1,7 @@
 //! `taskrunner queue delayed`.
 
+use std::collections::HashSet;
+
 use super::console::Console;
 use super::target::Target;
 use super::text::{or_empty_notice, time_text};
@@ -11,8 +13,11 @@ use crate::runner::DelayedTaskInfo;
 pub(super) fn run(options: &ListOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("listing tasks");
-    let mut found =
+    let (mut found, outcome) =
         target.read_each(console, |stats| stats.delayed > 0, |client| client.delayed(options.limit))?;
+    // Go's tasks name no queue, so several can claim one.
+    let mut seen = HashSet::new();
+    found.retain(|(_, task)| seen.insert(task.entry.clone()));
     found.sort_by_key(|(_, task)| (task.due.is_none(), task.due));
     found.truncate(options.limit as usize);
     let lines = found.iter().map(|(queue, task)| line(task, queue, options.target.format, console)).collect();
@@ -22,7 +27,7 @@ pub(super) fn run(options: &ListOptions, console: &Console) -> Result<(), CliErr
     if found.is_empty() {
         target.note_if_missing(console);
     }
-    Ok(())
+    outcome
 }
 
 fn line(entry: &DelayedTaskInfo, queue: &str, format: Format, console: &Console) -> String {

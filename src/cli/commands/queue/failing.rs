@@ -15,7 +15,7 @@ use crate::runner::{Client, Error, FailingTask, TaskQuery, TaskState};
 pub(super) fn list(options: &ListOptions, console: &Console) -> Result<(), CliError> {
     let target = Target::open(&options.target)?;
     console.begin("listing tasks");
-    let mut found =
+    let (mut found, outcome) =
         target.read_each(console, |stats| stats.failing > 0, |client| client.failing(options.limit))?;
     found.sort_by_key(|(_, task)| (task.due.is_none(), task.due));
     found.truncate(options.limit as usize);
@@ -29,7 +29,7 @@ pub(super) fn list(options: &ListOptions, console: &Console) -> Result<(), CliEr
     if found.is_empty() {
         target.note_if_missing(console);
     }
-    Ok(())
+    outcome
 }
 
 pub(super) fn retry(options: &RetryOptions, console: &Console) -> Result<(), CliError> {
@@ -69,6 +69,7 @@ pub(super) fn retry(options: &RetryOptions, console: &Console) -> Result<(), Cli
     if missing.is_empty() {
         return Ok(());
     }
+    target.note_unreadable_queues(console);
     let (place, missing) = (target.describe_scope(), missing.join(", "));
     Err(CliError::Runtime(format!("these tasks are not waiting for a retry in {place}: {missing}")))
 }

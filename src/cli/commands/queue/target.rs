@@ -7,8 +7,10 @@ use super::console::Console;
 use crate::base::text::shell_word;
 use crate::cli::args::GroupOptions;
 use crate::cli::args::queue::QueueOptions;
+use crate::cli::output::secrets::{MASK, is_secret};
 use crate::cli::output::{CliError, usage};
 use crate::records::group_status;
+use crate::runner::is_denied;
 use crate::runner::model::{Locations, Sought};
 use crate::runner::text::queue_options;
 use crate::runner::{Client, ClientBuilder, Error, ErrorKind, Inspector, Queue, Stats};
@@ -22,6 +24,9 @@ pub(super) struct Selection {
     /// How the command ends: an error if an unreadable queue was left out.
     pub(super) outcome: Result<(), CliError>,
 }
+
+/// How a command ends: an error if it has left out a queue that its user may read.
+type Completeness = Result<(), CliError>;
 
 pub(super) struct Target<'a> {
     pub(super) client: Client,
@@ -172,7 +177,7 @@ impl<'a> Target<'a> {
 
     /// After a command that fell back on the default queue, points out the other queues that match.
     pub(super) fn note_other_queues(&self, console: &Console, that: &str, matches: impl Fn(&Stats) -> bool) {
-        let others = self.other_queues(console, matches);
+        let (others, _) = self.other_queues(console, matches);
         let others: Vec<_> = others.iter().map(|client| queue_options(client.queue_name())).collect();
         if !others.is_empty() {
             console
@@ -186,16 +191,17 @@ impl<'a> Target<'a> {
         console: &Console,
         matches: impl Fn(&Stats) -> bool,
         read: impl Fn(&Client) -> Result<Vec<T>, Error>,
-    ) -> Result<Vec<(String, T)>, CliError> {
+    ) -> Result<(Vec<(String, T)>, Completeness), CliError> {
         let with_queue = |client: &Client| -> Result<Vec<(String, T)>, CliError> {
             let items = read(client).map_err(read_error)?.into_iter();
             Ok(Vec::from_iter(items.map(|item| (client.queue_name().to_owned(), item))))
         };
         let mut found = with_queue(&self.client)?;
-        for client in self.other_queues(console, matches) {
+        let (others, completeness) = self.other_queues(console, matches);
+        for client in others {
             found.extend(with_queue(&client)?);
         }
-        Ok(found)
+        Ok((found, completeness))
     }
 
     /// Refuses a change in bulk if the user has named no queue, and another than the default one has tasks that it would match.
@@ -206,8 +212,12 @@ impl<'a> Target<'a> {
         may_match: impl Fn(&Stats) -> bool,
         has_match: impl Fn(&Client) -> Result<bool, Error>,
     ) -> Result<(), CliError> {
+        let (others, Ok(())) = self.other_queues(console, &may_match) else {
+            let why = "nothing was changed, because another queue may match; name one with --queue";
+            return Err(CliError::Runtime(why.to_owned()));
+        };
         let mut queues = Vec::new();
-        for client in self.other_queues(console, &may_match) {
+        for client in others {
             if has_match(&client).map_err(read_error)? {
                 queues.push(client.queue_name().to_owned());
             }
@@ -221,38 +231,48 @@ impl<'a> Target<'a> {
             queues.insert(0, self.queue().to_owned());
         }
 
-        // Secrets in these are masked already.
-        let typed = Vec::from_iter(
-            env::args_os().skip(1).map(|word| shell_word(&word.to_string_lossy()).into_owned()),
-        );
+        let shown = |word: &str| shell_word(if is_secret(word) { MASK } else { word }).into_owned();
+        let typed =
+            Vec::from_iter(env::args_os().skip(1).map(|word| shown(&word.to_string_lossy()))).join(" ");
         for queue in queues {
-            console.note(&format!(
-                "to change queue {queue:?}, run: taskrunner {} {}",
-                typed.join(" "),
-                queue_options(&queue)
-            ));
+            console.note(&format!("for queue {queue:?}, run: taskrunner {typed} {}", queue_options(&queue)));
         }
-        Err(usage(
-            "nothing was changed, because other queues than the default one match; name one with --queue",
-        ))
+        let hint = if typed.contains(MASK) { ", and put your secrets back in" } else { "" };
+        Err(usage(format!(
+            "nothing was done, because other queues than the default one match; name one with --queue{hint}"
+        )))
+    }
+
+    /// After an id was not found, points out the queues that may have it all the same.
+    pub(super) fn note_unreadable_queues(&self, console: &Console) {
+        _ = self.other_queues(console, |_| false);
     }
 
     /// The clients of the other queues that match, unless the user has named a queue. Notes those that cannot be read.
-    fn other_queues(&self, console: &Console, matches: impl Fn(&Stats) -> bool) -> Vec<Client> {
+    fn other_queues(
+        &self,
+        console: &Console,
+        matches: impl Fn(&Stats) -> bool,
+    ) -> (Vec<Client>, Completeness) {
+        let (mut others, mut completeness) = (Vec::new(), Ok(()));
         if self.options.names_queue() {
-            return Vec::new();
+            return (others, completeness);
         }
-        let mut others = Vec::new();
-        for queue in self.all_queues().into_iter().flatten() {
+        for queue in self.all_queues().unwrap_or_else(|error| vec![Err(error)]) {
             match queue {
                 Ok(stats) if stats.queue != self.queue() && matches(&stats) => {
                     others.extend(self.client.for_queue(&stats.queue));
                 }
                 Ok(_) => {}
-                Err(error) => console.note(&format!("skipping a queue: {error}")),
+                Err(error) => {
+                    console.note(&format!("skipping a queue: {error}"));
+                    if !is_denied(&error) {
+                        completeness = Err(CliError::Status(1));
+                    }
+                }
             }
         }
-        others
+        (others, completeness)
     }
 
     /// The queues that have each of these tasks. Fails if several have one of them.

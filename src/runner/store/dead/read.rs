@@ -10,7 +10,7 @@ use super::letter::{MAX_BYTES, cause, died_at, is_own, task_id, task_name};
 use crate::base::millis;
 use crate::redis::CallError;
 use crate::runner::error::Error;
-use crate::runner::model::{Cutoff, DeadLetterFilter, Entry};
+use crate::runner::model::{Cutoff, DeadLetterFilter, Entry, is_task_id};
 use crate::runner::store::reply::{malformed, parse_id};
 use crate::runner::store::{QueueKeys, Script, Session, script};
 
@@ -105,7 +105,7 @@ pub(super) struct Selection<'a> {
 impl<'a> Selection<'a> {
     /// Selects from the letters that there are now. A task that becomes a dead letter again meanwhile is not among them.
     ///
-    /// It reads only the server's time and the newest id, and plans the ranges of ids. Fails if `up_to` is an invalid
+    /// It reads only the server's time and the newest id, and plans the ranges of ids. Fails if the filter has an invalid
     /// id. Among `ids`, that of a task selects nothing, since the caller has replaced those that have a letter.
     pub(super) fn begin(
         session: &mut Session<'_>,
@@ -115,6 +115,9 @@ impl<'a> Selection<'a> {
         let up_to = filter.up_to.as_ref().map(|id| parse_id(id).ok_or_else(|| invalid_id(id))).transpose()?;
         // Redis takes the first number alone for all ids that begin with it.
         let is_id = |id: &str| parse_id(id).is_some() || id.parse::<u64>().is_ok();
+        if let Some(id) = filter.ids.iter().flatten().find(|id| !is_id(id) && !is_task_id(id)) {
+            return Err(invalid_id(id));
+        }
 
         let key = &session.keys.dead_letters;
         let (now_ms, newest): (u64, Option<String>) =

@@ -70,8 +70,7 @@ impl InspectionStore<'_> {
 
     /// A producer's ACL may hide them.
     fn read_queues(&mut self) -> Result<Registry, Error> {
-        let limit = self.session.call_limit();
-        match self.session.registry().read_as_producer(limit) {
+        match self.session.registry().read() {
             Err(error) if is_denied(&error) => Ok(Registry::default()),
             read => read,
         }
@@ -85,6 +84,8 @@ impl<'a> GroupSearch<'a, '_> {
         let tasks = self.positions(|id| may_name_task(id) && self.sought.as_task(id));
         let mut first_steps = self.begin(&tasks);
         self.step(&mut first_steps);
+        // What this finds needs no scan.
+        self.find_letters();
 
         // Scans take turns, since each completes the indexes for the next.
         for position in BTreeSet::from_iter(first_steps.iter().map(|search| search.position)) {
@@ -96,7 +97,6 @@ impl<'a> GroupSearch<'a, '_> {
             let mut last_steps = self.begin(slice::from_ref(&position));
             self.step(&mut last_steps);
         }
-        self.find_letters();
         self.locations
     }
 
@@ -124,8 +124,12 @@ impl<'a> GroupSearch<'a, '_> {
         let replies = self.send_together(searches, |PlaceSearch { position, queue, place }| {
             (place.keys[0].clone(), place.step(&queue.keys.group, ids[*position]))
         });
+        let mut in_shared_set = BTreeSet::new();
         for (search, reply) in searches.iter_mut().zip(replies) {
+            let is_shared_set = search.place.keys[0] == search.queue.keys.delayed;
             match self.advance(search, reply) {
+                // Go's delayed tasks name no queue, so several can claim one.
+                Ok(Some(_)) if is_shared_set && !in_shared_set.insert(search.position) => {}
                 Ok(Some(TaskInfo { queue, dead_letter_id, .. })) => {
                     self.locations[search.position].add(Location { queue, letter: dead_letter_id });
                 }

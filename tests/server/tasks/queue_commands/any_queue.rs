@@ -35,8 +35,8 @@ fn lists_cover_all_queues() {
 
 #[test]
 fn requeue_takes_the_id_that_list_prints_and_that_of_the_letter() {
-    for field in ["id", "dead_letter_id"] {
-        let shop = shop_with_letter("then-0123");
+    for (task_id, field) in [("then-0123", "id"), ("1-0", "id"), ("1-0", "dead_letter_id")] {
+        let shop = shop_with_letter(task_id);
         let listed = shop.json("list --state dead");
         let done = shop.json(&format!("dead requeue {}", listed[0][field].as_str().expect("an id")));
         assert_eq!(done, [json!({"requeued": 1, "duplicates": [], "queue": "urgent"})]);
@@ -62,6 +62,27 @@ fn a_change_in_bulk_is_refused_if_another_queue_has_matches_and_the_printed_comm
     let commands = Vec::from_iter(refusal.lines().filter_map(|line| Some(line.split_once("run: ")?.1)));
     assert_eq!(commands, ["taskrunner queue dead requeue --all --group shop --queue urgent"]);
     assert_eq!(shop.shell(commands[0]).exits(0).0, "requeued 1 dead letter\n");
+}
+
+#[test]
+fn a_queue_that_cannot_be_read_is_not_passed_over() {
+    let shop = shop_with_letter("1-0");
+    shop.0.command(&["SET", "shop:urgent", "no stream"]);
+    for command in ["dead list", "dead requeue --all"] {
+        assert_has(&shop.run(command).exits(1).1, &["skipping a queue"]);
+    }
+}
+
+#[test]
+fn a_user_who_may_only_read_finds_an_id_in_any_queue() {
+    let shop = shop_with_letter("then-0123");
+    shop.0.command(&[
+        "ACL", "SETUSER", "viewer", "on", ">pw", "~*", "-@all", "+@read", "+eval", "+time", "+info",
+    ]);
+    for id in ["5-0", "then-0123"] {
+        let found = shop.json(&format!("dead list {id} --redis redis://viewer:pw@{}", shop.0.address()));
+        assert_eq!(column(&found, "queue"), json!(["urgent"]));
+    }
 }
 
 #[test]
