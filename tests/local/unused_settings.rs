@@ -6,7 +6,7 @@ use harness::electors::{follows, idles, leads, steady};
 use harness::warnings::{Logged, warnings};
 use harness::{in_own_process, wait_until};
 use taskrunner::election::{Credentials, MemoryStore, RedisStore, Shards};
-use taskrunner::runner::{Builder, Context, Schedule, Task, TaskResult, TaskRunner, TestClient};
+use taskrunner::runner::{Builder, Schedule, Task, TaskResult, TaskRunner, TestClient};
 
 const HOUR: Duration = Duration::from_secs(3600);
 /// Nothing connects to it.

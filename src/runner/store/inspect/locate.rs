@@ -168,7 +168,7 @@ impl<'a> GroupSearch<'a, '_> {
                 match present.as_ref().map(|present| present.get(ids[position]).cloned()) {
                     Ok(None) => {}
                     Ok(letter) => {
-                        self.locations[position].add(Location { queue: queue.name.to_string(), letter })
+                        self.locations[position].add(Location { queue: queue.name.to_string(), letter });
                     }
                     Err(error) => self.note_failure(position, queue, error.clone()),
                 }
