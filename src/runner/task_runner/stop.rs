@@ -7,7 +7,7 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 
 use super::{RunnerThreads, TaskRunner};
 use crate::base::text::counted;
-use crate::base::{Instant, locked, log, millis, named_thread};
+use crate::base::{Instant, defer_on_this_thread, locked, log, millis, named_thread};
 use crate::runner::backoff::LONGEST_PAUSE;
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::store::BoundedConnection;
@@ -175,6 +175,8 @@ impl TaskRunner {
         let mut errors = Vec::new();
         let mut stop_tasks = || {
             let hand_back = || {
+                // A logger that blocks must not hold up the stop.
+                let _defers = defer_on_this_thread();
                 // One that still waits for the server, as during a failover, ends with the other threads.
                 self.threads.fetchers.join(&GracePeriod::of(settings.call_limit));
                 self.return_entries()
