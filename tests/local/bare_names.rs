@@ -33,9 +33,9 @@ fn a_name_in_a_workflow_has_its_declared_options() -> TaskResult {
     let mut batch = client.batch::<(), ()>("final", &())?;
     batch.add::<(), ()>("member", &())?;
     batch.seal()?;
-    assert_eq!(client.dispatched_to("bulk", &in_bulk("member")).len(), 1);
-    client.run(&in_bulk("member"), succeeds)?;
-    assert_eq!(client.dispatched_to("bulk", &in_bulk("final")).len(), 1);
+    assert_eq!(client.dispatched_to("bulk", in_bulk("member")).len(), 1);
+    client.run(in_bulk("member"), succeeds)?;
+    assert_eq!(client.dispatched_to("bulk", in_bulk("final")).len(), 1);
     Ok(())
 }
 

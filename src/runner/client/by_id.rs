@@ -89,7 +89,9 @@ impl Client {
         sought: Sought,
     ) -> Result<(String, Option<String>), Error> {
         let own = self.queue_name();
-        let found = locations.only(id)?.cloned();
+        let needs_own_id = sought == Sought::Letter && sought.as_letter(id);
+        let found =
+            locations.only(id)?.filter(|it| !needs_own_id || it.letter.as_deref() == Some(id)).cloned();
 
         // Another queue's denial may be meant. A filter by task ids needs no lookup in its own.
         let matters = |(queue, error): &(String, Error)| {

@@ -14,7 +14,7 @@ pub(crate) enum Sought {
     LetterOfTask,
     /// The same, but a plain id is a letter's own, in the client's queue. So a repeat can select no other letter.
     ListedLetter,
-    /// The same, but that letter can be in any queue.
+    /// The same, but that letter can be in any queue. A task with that id is only a reason to refuse it.
     #[cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only a command lists all queues"))]
     Letter,
     /// The same, but a plain id can also be a task's. Not for a deletion, which a wrong guess would make final.
@@ -45,7 +45,7 @@ impl Sought {
 
     /// Whether it looks for a task with this id, dead or not.
     pub(crate) fn as_task(self, id: &str) -> bool {
-        !matches!(self, Self::ListedLetter | Self::Letter) || !is_plain(id)
+        self != Self::ListedLetter || !is_plain(id)
     }
 }
 

@@ -110,6 +110,14 @@ fn copies(server: &Server) -> usize {
     server.command(&["KEYS", "*:sent:copy:*"]).list().len()
 }
 
+fn wait_for_all_windows(server: &Server) {
+    let ends = server.command(&["KEYS", "*:sent:ends"]);
+    wait_until(|| {
+        let now = std::time::UNIX_EPOCH.elapsed().expect("after 1970").as_millis().to_string();
+        server.command(&["ZCOUNT", ends.list()[0].text(), &now, "+inf"]).int() == 0
+    });
+}
+
 #[test]
 fn a_key_survives_eviction() {
     on_server_and_cluster(|server, url| {
@@ -153,12 +161,15 @@ fn a_server_that_evicts_nothing_gets_no_copies() -> TaskResult {
 fn a_copy_counts_only_within_its_window_and_the_leader_then_deletes_it() {
     const MANY: u32 = 1200;
     on_server_and_cluster(|server, url| {
-        let (client, task) = (client_at(&make_volatile(server, url)), &kinds()[0]);
+        // This producer cannot delete any.
+        server.command(&["ACL", "SETUSER", "app", "on", ">app", "~*", "&*", "+@all", "-zrange"]);
+        let (client, task) =
+            (client_at(&make_volatile(server, url).replace("://", "://app:app@")), &kinds()[0]);
         let short = task.prepare(&client).idempotency_key("a", Duration::from_secs(1));
         let first = short.send(&0)?;
         short.send_many(1..=MANY).into_iter().try_for_each(|sent| sent.map(drop))?;
-        assert!(copies(server) > 0);
-        wait_until(|| server.command(&["KEYS", "*:sent:[A-Z2-7]*"]).list().is_empty());
+        assert_eq!(copies(server), 1 + MANY as usize);
+        wait_for_all_windows(server);
 
         // This begins another window, whose copy has to stay.
         assert_ne!(keyed(task, &client, "a").send(&0)?, first);
@@ -173,7 +184,7 @@ fn producers_delete_ended_copies_where_no_leader_does() -> TaskResult {
     let server = Server::start();
     let (url, task) = (make_volatile(&server, &server.url()), &kinds()[0]);
     task.prepare(&client_at(&url)).idempotency_key("a", Duration::from_secs(1)).send(&1)?;
-    wait_until(|| server.command(&["KEYS", "*:sent:[A-Z2-7]*"]).list().is_empty());
+    wait_for_all_windows(&server);
 
     keyed(task, &client_at(&url), "b").send(&2)?;
     assert_eq!(copies(&server), 1);

@@ -40,7 +40,7 @@ Exit status:
 /// Which dead letters.
 #[derive(clap::Args)]
 pub(crate) struct DeadLetterOptions {
-    /// Ids of dead letters, as `dead list` shows them, or of their tasks
+    /// Ids of dead letters, as `dead list` shows them, or of their tasks; to delete a task that another program has added, use --task-id
     #[arg(value_name = "ID", value_parser = id)]
     pub(crate) ids: Vec<String>,
 

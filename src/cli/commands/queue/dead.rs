@@ -29,7 +29,7 @@ pub(super) fn list(options: &DeadListOptions, console: &Console) -> Result<(), C
     console.begin("listing dead letters");
     let (mut found, mut outcome) = (Vec::new(), Ok(()));
     if which.has_ids() {
-        for (client, filter) in split(&target, &filter, Sought::Letter)? {
+        for (client, filter) in split(&target, &filter, Sought::LetterOrItsTask)? {
             let letters = client.dead_letters(&filter, limit).map_err(read_error)?;
             found.extend(letters.into_iter().map(|letter| (client.queue_name().to_owned(), letter)));
         }

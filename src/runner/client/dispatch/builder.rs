@@ -97,7 +97,7 @@ impl<'a, T> Dispatch<'a, T> {
     /// and the window is from 1 s to a year.
     ///
     /// The client itself then repeats a call whose outcome is [unknown](crate::runner::ErrorKind::Unknown), and so can
-    /// take two call limits.
+    /// take a little over two call limits.
     ///
     /// `send` goes by the key alone. `send_many` goes by the key and each payload, so it adds one task for each different
     /// payload, in whatever order or number of calls they arrive.

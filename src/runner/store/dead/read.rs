@@ -192,7 +192,9 @@ impl<'a> Selection<'a> {
 }
 
 fn invalid_id(id: &str) -> Error {
-    Error::options(format!("{id:?} is not a dead letter's id, such as 1797543585618-0"))
+    Error::options(format!(
+        "{id:?} is not a dead letter's id, such as 1797543585618-0; for a task's id, use task_id()"
+    ))
 }
 
 fn not_read(key: &str, error: CallError) -> Error {

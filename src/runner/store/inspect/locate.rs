@@ -84,8 +84,6 @@ impl<'a> GroupSearch<'a, '_> {
         let tasks = self.positions(|id| may_name_task(id) && self.sought.as_task(id));
         let mut first_steps = self.begin(&tasks);
         self.step(&mut first_steps);
-        // What this finds needs no scan.
-        self.find_letters();
 
         // Scans take turns, since each completes the indexes for the next.
         for position in BTreeSet::from_iter(first_steps.iter().map(|search| search.position)) {
@@ -97,6 +95,7 @@ impl<'a> GroupSearch<'a, '_> {
             let mut last_steps = self.begin(slice::from_ref(&position));
             self.step(&mut last_steps);
         }
+        self.find_letters();
         self.locations
     }
 

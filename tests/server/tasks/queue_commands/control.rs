@@ -129,11 +129,11 @@ fn task_ids_and_dead_letter_ids_are_never_confused() {
         shop.add_dead_letter("7-0", "5-0");
         shop.add_dead_letter("9-0", "7-0");
         let listed = |which| column(&shop.json(&format!("dead list --queue urgent {which}")), "id");
-        assert_eq!((listed("7-0"), listed("--task-id 7-0")), (json!(["7-0"]), json!(["9-0"])));
+        assert_eq!((listed("5-0"), listed("--task-id 7-0")), (json!(["7-0"]), json!(["9-0"])));
         let change = |which| shop.run(&format!("dead {action} --queue urgent {which}"));
-        // A requeue takes either kind of id, and a deletion only a letter's.
-        let unclear = if action == "requeue" { "7-0" } else { "5-0" };
-        assert_has(&change(unclear).exits(1).1, &["--task-id"]);
+        assert_has(&change("7-0").exits(1).1, &["of the task of another", "--task-id"]);
+        // Once the letter 5-0 is gone, a repeated deletion looks just like this.
+        assert_has(&shop.run("dead delete 5-0").exits(1).1, &["was not found", "--task-id"]);
         change("--task-id=").exits(1);
         change("--task-id 7-0").exits(0);
         assert_eq!(listed(""), json!(["7-0"]));
