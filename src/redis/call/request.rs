@@ -30,6 +30,7 @@ pub(crate) struct Request {
     /// `None` unless a command has a claim.
     pub(in crate::redis) claimed_ages: Option<ClaimedAges>,
     pub(in crate::redis) question: ServerQuestion,
+    #[cfg_attr(not(feature = "runner"), allow(dead_code, reason = "only the task queue merges requests"))]
     item: Option<Item>,
 }
 
