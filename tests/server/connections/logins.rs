@@ -514,11 +514,9 @@ fn a_function_for_credentials_that_fails_panics_or_hangs_is_bounded_and_its_last
     let stopped = elector.stop().expect_err("a call is running");
     assert_eq!(stopped.kind(), ErrorKind::Overrun, "{}", stopped);
     drop(hold);
-    eventually(CAP, || match running.load(Ordering::SeqCst) {
-        0 => Ok(()),
-        running => Err(running),
-    });
-    elector.stop().expect("the thread has ended, and the lease was released");
+    // The thread ends a moment after the function, and a repeated stop does not wait for it.
+    eventually(CAP, || elector.stop());
+    assert_eq!(running.load(Ordering::SeqCst), 0);
 }
 
 #[test]
