@@ -212,7 +212,15 @@ impl<'a> Target<'a> {
         may_match: impl Fn(&Stats) -> bool,
         has_match: impl Fn(&Client) -> Result<bool, Error>,
     ) -> Result<(), CliError> {
-        let (others, Ok(())) = self.other_queues(console, &may_match) else {
+        if self.options.names_queue() {
+            return Ok(());
+        }
+        // If the server is down or refuses the login, that is all there is to say.
+        let queues = match self.all_queues() {
+            Err(error) if !is_denied(&error) => return Err(read_error(error)),
+            queues => queues,
+        };
+        let (others, Ok(())) = self.matching(queues, console, &may_match) else {
             let why = "nothing was changed, because another queue may match; name one with --queue";
             return Err(CliError::Runtime(why.to_owned()));
         };
@@ -254,11 +262,19 @@ impl<'a> Target<'a> {
         console: &Console,
         matches: impl Fn(&Stats) -> bool,
     ) -> (Vec<Client>, Completeness) {
+        let queues = if self.options.names_queue() { Ok(Vec::new()) } else { self.all_queues() };
+        self.matching(queues, console, matches)
+    }
+
+    /// The same, among these.
+    fn matching(
+        &self,
+        queues: Result<Vec<Result<Stats, Error>>, Error>,
+        console: &Console,
+        matches: impl Fn(&Stats) -> bool,
+    ) -> (Vec<Client>, Completeness) {
         let (mut others, mut completeness) = (Vec::new(), Ok(()));
-        if self.options.names_queue() {
-            return (others, completeness);
-        }
-        for queue in self.all_queues().unwrap_or_else(|error| vec![Err(error)]) {
+        for queue in queues.unwrap_or_else(|error| vec![Err(error)]) {
             match queue {
                 Ok(stats) if stats.queue != self.queue() && matches(&stats) => {
                     others.extend(self.client.for_queue(&stats.queue));
