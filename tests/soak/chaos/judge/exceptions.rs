@@ -32,7 +32,7 @@ exceptions! {
     LONG_CLEAN_UP = "guarantees.md": "Two jobs overlap only if that lease cannot be renewed";
     NO_PRIMARY = "failover.md": "Nobody is elected, and dispatching fails, until Sentinel or the cluster has promoted a replica.";
     ERASED_TASK = "lifecycle.md": "Tasks that Redis loses in a restart, failover or eviction are gone.";
-    SILENT_INSTANCE = "lifecycle.md": "its process is paused, or cut off from Redis, for nine tenths of the [reclaim delay](#crashes)";
+    SILENT_INSTANCE = "lifecycle.md": "its process is paused, or cut off from Redis, for about the [reclaim delay](#crashes)";
     STOPPED_INSTANCE = "lifecycle.md": "`stop()` interrupts it, or it outlives the grace period";
     LOST_DELIVERY = "failover.md": "Its delivery or its acknowledgement";
     OUT_OF_SYNC = "failover.md": "if it promotes a replica that was out of sync, or if a primary without replicas goes on accepting writes";
