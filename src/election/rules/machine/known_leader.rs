@@ -106,8 +106,10 @@ fn has_strict_mismatch(own: &Timing, lease: &HeldLease) -> bool {
     }
     match (own.strict, lease.strict) {
         (Some(ours), Some(theirs)) => {
+            // A lease that was taken back can keep the ttl of its parking. The holder's own is never above its longest.
+            let their_ttl = lease.ttl.filter(|&ttl| ttl <= theirs.longest);
             // Strict mode withholds a lost lease until it would have expired, whichever of the two instances held it.
-            let longer_ttl = own.ttl.max(lease.ttl.unwrap_or_default());
+            let longer_ttl = own.ttl.max(their_ttl.unwrap_or_default());
             !ours.is_compatible(theirs, longer_ttl)
         }
         (Some(_), None) | (None, Some(_)) => true,

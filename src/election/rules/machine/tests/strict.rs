@@ -65,3 +65,19 @@ fn a_leader_with_incompatible_strict_settings_is_reported_once() {
     scene.wakes(0, &["acquire attempt 1 floor 0 by 500"]);
     scene.answer(10, held_by("go", None, None), &["leader go"]);
 }
+
+#[test]
+fn the_ttl_of_a_parking_is_not_taken_for_the_holders() {
+    let mismatch = "strict mismatch: other with Some(2) replicas seen by acquire";
+    // Both have a ttl of twice our longest on record. The first has only taken back a lease that was parked for so long.
+    for (longest, told) in [(LONGEST, None), (LONGEST * 2, Some(mismatch))] {
+        let Ok(Answer::Held(lease)) = held_by("other", Some(5), Some(Strictness { replicas: 2, longest }))
+        else {
+            unreachable!()
+        };
+        let lines: Vec<_> = told.into_iter().chain(["leader other 5"]).collect();
+        let mut scene = Scene::new(STRICT);
+        scene.wakes(0, &["acquire attempt 1 floor 0 by 500"]);
+        scene.answer(10, Ok(Answer::Held(HeldLease { ttl: Some(LONGEST * 2), ..lease })), &lines);
+    }
+}
