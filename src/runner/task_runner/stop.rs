@@ -402,6 +402,7 @@ impl Drop for TaskRunner {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use servers::{CAP, Server};
 
     #[test]
     fn tasks_get_half_the_grace_and_at_most_30_s_unless_the_user_has_chosen() {
@@ -411,7 +412,6 @@ mod tests {
         assert_eq!(time_undisturbed(Some(seconds(40)), seconds(60)), seconds(40));
         assert_eq!(time_undisturbed(Some(Duration::MAX), seconds(60)), seconds(59));
     }
-    use servers::{CAP, Server};
 
     #[test]
     #[ignore = "needs a server"]
