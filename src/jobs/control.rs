@@ -1,17 +1,21 @@
 //! Passes an operator's requests to a scheduled command.
 
+use std::thread;
 use std::time::{Duration, SystemTime};
 
-use crate::base::between;
-use crate::election::store::{IntoLeaseStore, group_in};
-use crate::election::{Error, keys};
+use crate::base::{Instant, between};
+use crate::election::store::{IntoLeaseStore, LeaseStore, group_in};
+use crate::election::{Error, Group, keys};
 use crate::records::groups::{names_of_job, read};
-use crate::records::store::lend_records;
+use crate::records::store::{RawRecord, lend_records};
 use crate::records::value::Update;
 use crate::records::{GroupStatus, RunOutcome, RunRecord, fields};
 
 /// A requested run that was cut off longer ago than this is not repeated, since nobody expects it any more.
 const REPEAT_LIMIT: Duration = Duration::from_hours(24);
+/// How long a request waits for a new leader to declare its command, and how often it checks.
+const DECLARES_WITHIN: Duration = Duration::from_secs(3);
+const DECLARATION_POLL: Duration = Duration::from_millis(20);
 
 /// A request to a command that `taskrunner run` or `taskrunner cron` runs on a schedule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -78,6 +82,27 @@ pub(super) fn cut_off_request(status: &GroupStatus) -> Option<&RunRecord> {
     (was_requested && is_cut_off && is_recent && !status.job.is_abort_requested).then_some(run)
 }
 
+/// Reads a job's lease and record. After a takeover, it first gives the new leader time to declare its command, which tells it
+/// from a leader that runs no schedule.
+fn read_once_declared(
+    store: &impl LeaseStore,
+    named: &Group,
+    group: &str,
+) -> Result<(String, RawRecord), Error> {
+    let deadline = Instant::now() + DECLARES_WITHIN;
+    loop {
+        let (lease, record) = read(store, named, &fields::of_status(), "read the job of")?;
+        let status = record.status(&lease, Some(group));
+        let is_new = status.leader_since.is_some_and(|since| between(since, status.now) < DECLARES_WITHIN);
+        let may_declare = is_new && status.schedule.is_some() && !status.job.is_embedded();
+        if !may_declare || status.job.is_obeyed_by(status.lease.leader.as_ref()) || Instant::now() >= deadline
+        {
+            return Ok((lease, record));
+        }
+        thread::sleep(DECLARATION_POLL);
+    }
+}
+
 /// With `only_run`, an abort concerns only the run in progress that started at that time.
 pub(crate) fn request(
     store: &(impl IntoLeaseStore + ?Sized),
@@ -87,7 +112,7 @@ pub(crate) fn request(
 ) -> Result<Reply, Error> {
     let store = &*store.as_store()?;
     let named = group_in(store, group)?;
-    let (lease, record) = read(store, &named, &fields::of_status(), "read the job of")?;
+    let (lease, record) = read_once_declared(store, &named, group)?;
     let status = record.status(&lease, Some(group));
     let is_unscheduled = status.schedule.is_none() || !status.job.is_obeyed_by(status.lease.leader.as_ref());
     // A pause can outlive its schedule.

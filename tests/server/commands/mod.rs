@@ -6,5 +6,6 @@ mod demo;
 mod oversized;
 #[cfg(target_os = "linux")]
 mod process_list;
+mod requests;
 mod resign;
 pub(crate) mod run_command;
