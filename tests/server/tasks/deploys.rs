@@ -1,13 +1,13 @@
 //! Graceful stops, canaries and rollbacks.
 
 use std::time::Duration;
-use std::{io, thread};
+use std::{io, mem, thread};
 
 use crossbeam_channel::{Receiver, bounded, unbounded};
 use harness::own_process::in_own_process;
 use harness::warnings::warnings;
-use harness::{BULK_CAP, CAP, eventually};
-use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskRunner};
+use harness::{BULK_CAP, CAP, eventually, rounds};
+use taskrunner::runner::{Builder, Context, ErrorKind, Task, TaskResult, TaskRunner};
 
 use super::{QueueFixture, Remaining, STREAM, abandon_all_entries, field, noting};
 
@@ -42,6 +42,52 @@ fn a_task_without_retries_survives_any_number_of_stops() {
         (runner, attempts) = next;
     }
     assert_eq!((fixture.dead_letters(), fixture.errors(ErrorKind::Failed)), (vec![], vec![]));
+}
+
+/// `SOAK_FULL=1` makes that twenty deploys, under tasks of up to 10 s.
+#[test]
+fn rolling_deploys_with_the_default_stop_repeat_no_step() -> TaskResult {
+    const GRACE: Duration = Duration::from_secs(30);
+    let (deploys, step) = rounds((20, Duration::from_secs(1)), (2, Duration::from_millis(5)));
+    let fixture = QueueFixture::new("rolling");
+    let (client, (stepped, steps)) = (fixture.client().connect()?, unbounded());
+    let steps_of = |task: u32| 0..=task % 10;
+    let start = || {
+        let stepped = stepped.clone();
+        let work = move |context: &Context, task: u32| -> TaskResult {
+            for number in steps_of(task) {
+                stepped.send((task, number))?;
+                context.sleep(step)?;
+            }
+            Ok(())
+        };
+        let builder = TaskRunner::builder(fixture.server.url(), fixture.group.as_str());
+        builder.queue(fixture.queue()).call_limit(CAP).workers(10).task("mail", work).start()
+    };
+
+    let mut runners = [start()?, start()?];
+    let mut done = Vec::new();
+    for deploy in 0..deploys {
+        for (index, runner) in (0..).zip(&mut runners) {
+            let tasks = (20 * deploy + 10 * index..).take(10);
+            for task in tasks.clone() {
+                Task::<u32>::new("mail").dispatch(&client, &task)?;
+            }
+            while !tasks.clone().all(|task| done.contains(&(task, 0))) {
+                done.push(steps.recv_timeout(CAP)?);
+            }
+            mem::replace(runner, start()?).stop(GRACE)?;
+        }
+    }
+    for runner in runners {
+        runner.stop(GRACE)?;
+    }
+
+    done.extend(steps.try_iter());
+    done.sort_unstable();
+    let all = (0..20 * deploys).flat_map(|task| steps_of(task).map(move |number| (task, number)));
+    assert_eq!(done, Vec::from_iter(all));
+    Ok(())
 }
 
 #[test]
@@ -225,8 +271,7 @@ fn tasks_that_were_handed_back_run_before_newer_ones() {
 }
 
 #[test]
-fn a_new_group_leaves_a_stream_alone_while_it_and_another_would_lose_tasks() -> taskrunner::runner::TaskResult
-{
+fn a_new_group_leaves_a_stream_alone_while_it_and_another_would_lose_tasks() -> TaskResult {
     for (first_deletes, second_deletes) in [(true, true), (true, false), (false, true)] {
         let fixture = QueueFixture::new("second");
         let ((first, first_runs), (second, second_runs)) = (noting::<u32>(), noting::<u32>());
