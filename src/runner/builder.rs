@@ -158,6 +158,8 @@ impl Builder {
     ///
     /// A task that has succeeded can run again if its process dies before that is acknowledged.
     ///
+    /// A [bare name](crate::guide::options#bare-names) keeps the options that a task was dispatched with.
+    ///
     /// # Examples
     ///
     /// ```

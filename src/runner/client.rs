@@ -33,7 +33,6 @@ mod prepare;
 mod redis_queue;
 #[cfg(feature = "cli")]
 mod schedule_edit;
-mod schedule_locks;
 mod server_queues;
 mod test_context;
 mod test_queue;

@@ -68,6 +68,7 @@ pub(crate) use lifecycle::{
     FailureKind, LONGEST_OFFER_MS, MIN_CRASHES, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT,
     belongs_to_other_group,
 };
+pub(crate) use limit::lane_of_lock;
 pub(crate) use message::{
     DUE_FIELD, DelayedDraft, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage,
     UniqueLock,
@@ -83,7 +84,9 @@ pub(crate) use summary::{CauseKey, LetterTally};
 pub(crate) use suspicion::{CrashRecord, SUSPECT_ROUND, first_gap};
 pub(crate) use task::ignored::list_setters;
 pub(crate) use task::stored::StoredTask;
-pub(crate) use task::{FailedTaskCallback, TasksByName, by_name, check_name_length, default_backoff};
+pub(crate) use task::{
+    FailedTaskCallback, LONGEST_TIMEOUT, TasksByName, by_name, check_name_length, default_backoff,
+};
 pub(crate) use time::{dispatched_at, due_time};
 pub(crate) use turns::{FetchDemand, Startable, Turn, Turns};
 pub(crate) use wait::{QueueLoad, WorkerShare, predict_together};

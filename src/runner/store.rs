@@ -78,9 +78,9 @@ pub(crate) use keys::{DelayedSet, QueueKeys};
 #[cfg(feature = "cli")]
 pub(crate) use keys::{beside, replication, unique_lock};
 pub(crate) use limits::admit::{
-    Admission, NextAdmission, PermitRequest, RepairCursor, StartReply, StartRequest, TimerRun,
+    Admission, LaneSource, NextAdmission, PermitRequest, RepairCursor, StartReply, StartRequest, TimerRun,
 };
-pub(crate) use locks::{locks_need_own_calls, locks_per_call};
+pub(crate) use locks::{LockClaim, locks_need_own_calls, locks_per_call};
 pub(crate) use migration::MigrationStore;
 pub(crate) use notifications::{Notification, Subscriber, Topic};
 pub(crate) use queue::{QueueStore, ServerConnections};

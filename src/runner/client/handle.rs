@@ -8,7 +8,6 @@ use std::time::Duration;
 use super::backend::Backend;
 use super::hooks::DispatchHooks;
 use super::redis_queue::RedisQueue;
-use super::schedule_locks::ScheduleLocks;
 use super::test_queue::TestQueue;
 use super::unused_options::warn_of_replaced_functions;
 use crate::base::locked;
@@ -94,7 +93,6 @@ struct ClientState {
     tasks: Arc<TasksByName<AnyTask>>,
     call_limit: Duration,
     hooks: DispatchHooks,
-    schedule_locks: ScheduleLocks,
 }
 
 /// One queue of the group.
@@ -314,7 +312,6 @@ impl Client {
             main: Arc::clone(&main),
             added_queues: settings.added_queues.clone(),
             others: Mutex::default(),
-            schedule_locks: ScheduleLocks::default(),
             tasks,
             call_limit: settings.call_limit,
             hooks: DispatchHooks::default(),
@@ -362,10 +359,6 @@ impl Client {
     /// The task that was declared with this name, if any.
     pub(super) fn declared(&self, name: &str) -> Option<&AnyTask> {
         self.0.tasks.get(name)
-    }
-
-    pub(super) fn schedule_locks(&self) -> &ScheduleLocks {
-        &self.0.schedule_locks
     }
 
     pub(super) fn backend(&self) -> &Backend {

@@ -180,12 +180,15 @@ impl<'a> Preparer<'a> {
 
     /// The JSON fields that only some delayed tasks have, each after a comma.
     fn optional_fields(&self, lock: Option<(String, Duration)>, needs_lock: bool) -> String {
+        let TaskMessage { max_retries, timeout_ms, .. } = self.task.message(None, RawValue::NULL);
         let fields = [
             ("headers", self.headers.as_deref().map(str::to_owned)),
             ("lock", lock.map(|(name, lasts)| json!([name, millis(lasts)]).to_string())),
             ("needs_lock", needs_lock.then(|| "true".to_owned())),
             ("idempotency_key", self.options.key.as_ref().map(|key| json!(key.text).to_string())),
             ("start_by_ms", self.options.expires_at.map(|ms| ms.to_string())),
+            ("max_retries", max_retries.map(|retries| retries.to_string())),
+            ("timeout_ms", timeout_ms.map(|ms| ms.to_string())),
         ];
         fields.into_iter().filter_map(|(name, json)| Some(format!(r#","{name}":{}"#, json?))).collect()
     }

@@ -11,7 +11,7 @@ use super::payload::{is_same_json, to_json};
 use super::prepare::{MessageOptions, Preparer};
 use crate::base::log;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{AnyTask, DeclaredSchedule, ScheduleInfo, ScheduleRecord, Task, TaskMessage};
+use crate::runner::model::{AnyTask, DeclaredSchedule, ScheduleInfo, ScheduleRecord, Task};
 use crate::runner::store::{SchedulePresence, is_denied};
 use crate::schedule::Schedule;
 
@@ -250,11 +250,6 @@ impl Client {
         if let Some(warning) = &schedule.warning {
             log::warn!("schedule {:?}: {warning}", schedule.name);
         }
-        if let Ok(message) = TaskMessage::parse(schedule.message.as_bytes())
-            && message.unique
-        {
-            self.schedule_locks().note(&message.task_name, &schedule.name, &message.unique_key);
-        }
         Ok(())
     }
 
@@ -278,7 +273,13 @@ impl Client {
         let message = schedule.task()?;
         let lasts = Duration::from_secs(message.unique_for.try_into().unwrap_or(0));
         let heartbeats = Duration::from_nanos(message.reservation_timeout.try_into().unwrap_or(0));
-        let task = Task::<()>::new(message.task_name).reservation_timeout(heartbeats);
+        let mut task = Task::<()>::new(message.task_name).reservation_timeout(heartbeats);
+        if let Some(retries) = message.max_retries {
+            task = task.retries(retries);
+        }
+        if let Some(ms) = message.timeout_ms {
+            task = task.timeout(Duration::from_millis(ms.get()));
+        }
         let task = AnyTask::from(if message.unique { task.unique(lasts) } else { task });
         let preparer = Preparer::new(self, &task, None, MessageOptions::default());
         let prepared = match message.unique {

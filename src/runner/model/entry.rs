@@ -18,12 +18,15 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::{Duration, SystemTime};
 
 use super::counts::{Arrival, COUNTS_FIELD, Counts};
 use super::fields::{Field, Fields};
 use super::lanes::LaneList;
 use super::message::{DUE_FIELD, FIELD, RETRY_FIELD, Retried};
+use super::time::dispatched_at;
 use super::workflow::Tag;
+use crate::base::from_unix_ms;
 
 /// An entry of the stream, as it was delivered.
 #[derive(Debug)]
@@ -137,6 +140,18 @@ impl Entry {
     /// Whether this very entry was admitted under exactly these limits.
     pub(crate) fn is_admitted(&self, lanes: &LaneList) -> bool {
         self.admitted_lanes() == Some(lanes.lines().as_bytes())
+    }
+
+    /// If these lanes have admitted the task, as this entry or an earlier one, the time from then until this entry was added.
+    pub(crate) fn time_since_admission(&self, lanes: &LaneList) -> Option<Duration> {
+        let (admitted, lines) = str::from_utf8(self.permit()?).ok()?.split_once('\n')?;
+        let time = dispatched_at(&self.id)?.duration_since(dispatched_at(admitted)?).unwrap_or_default();
+        (lines == lanes.lines()).then_some(time)
+    }
+
+    /// When the task was dispatched, if its id or its fields say so.
+    pub(crate) fn dispatch_time(&self) -> Option<SystemTime> {
+        dispatched_at(self.task_id()).or_else(|| from_unix_ms(self.enqueued_ms()?))
     }
 
     /// The name of the lane that has admitted this very entry, if there is just one.

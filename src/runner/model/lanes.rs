@@ -8,7 +8,16 @@
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LaneList(pub(super) String);
 
+/// Follows the task's name in the lane of a unique lock. No name has a control character, so no task declares or removes that lane.
+pub(super) const LOCK_MARK: char = '\u{1f}';
+
 impl LaneList {
+    /// The lanes in an entry's permit, except that of a unique lock.
+    pub(crate) fn in_permit(permit: &[u8]) -> Self {
+        let lines = str::from_utf8(permit).unwrap_or_default().split_inclusive('\n').skip(1);
+        Self(lines.filter(|line| !line.contains(LOCK_MARK)).collect())
+    }
+
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }

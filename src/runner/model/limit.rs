@@ -13,7 +13,8 @@ use serde_json::value::RawValue;
 use sha1::{Digest, Sha1};
 
 pub(super) use self::stored::StoredLimits;
-use super::lanes::LaneList;
+use super::lanes::{LOCK_MARK, LaneList};
+use super::task::stored::fixed_key;
 use super::task::{KeyFunction, Task, call_key_function, key_function};
 use crate::runner::error::{Error, ErrorKind};
 
@@ -155,6 +156,8 @@ pub struct LimitInfo {
     pub burst: Option<u32>,
     /// Whether a new task [replaces](Task::coalesce_by) the one that waits with its key.
     pub coalesces: bool,
+    /// Whether it is the line in which tasks wait for their [unique](Task::unique_by) lock.
+    pub is_lock: bool,
     /// The quiet time and the maximum of its [debounce](Task::debounce).
     pub debounce: Option<(Duration, Duration)>,
     /// How many tasks it holds back.
@@ -167,11 +170,15 @@ pub struct LimitInfo {
 }
 
 impl LimitInfo {
-    /// The method of [`Task`] that sets it: `concurrency`, `concurrency_by`, `coalesce_by`, `rate_limit` or
-    /// `rate_limit_by`.
+    /// The method of [`Task`] that sets it: `concurrency`, `concurrency_by`, `coalesce_by`, `rate_limit`,
+    /// `rate_limit_by` or, for any lock, `unique`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
-        if self.coalesces { "coalesce_by" } else { KINDS[position(self.per_key, self.period) - 1] }
+        match self {
+            Self { is_lock: true, .. } => "unique",
+            Self { coalesces: true, .. } => "coalesce_by",
+            _ => KINDS[position(self.per_key, self.period) - 1],
+        }
     }
 
     /// Reads a limit's name and numbers, as a line of a [`LaneList`] has them.
@@ -186,7 +193,8 @@ impl LimitInfo {
         let [count, micros, burst] = Vec::from_iter(numbers.split(' ')).try_into().ok()?;
         let period = Some(Duration::from_micros(micros.parse().ok()?)).filter(|period| !period.is_zero());
         Some(Self {
-            task: task.to_owned(),
+            task: task.trim_end_matches(LOCK_MARK).to_owned(),
+            is_lock: task.ends_with(LOCK_MARK),
             per_key: position.starts_with(['1', '2']),
             count: count.parse().ok()?,
             period,
@@ -214,6 +222,7 @@ impl fmt::Display for LimitInfo {
                     time(at_most)
                 )
             }
+            _ if self.is_lock => f.write_str("one at a time per unique lock"),
             _ if self.coalesces => f.write_str("the latest task per key"),
             _ => write!(f, "{count} at a time{scope}"),
         }
@@ -255,6 +264,12 @@ impl Limit {
             (self.period.unwrap_or_default().as_micros(), serde_json::Value::from(shorten(key)));
         format!("{} {micros} {} {task}\t{}{key}\n", self.count, self.burst(), self.position())
     }
+}
+
+/// The only lane of a task that waits for the unique lock with this name: a concurrency limit of 1 for each lock.
+pub(crate) fn lane_of_lock(task: &str, lock: &str) -> LaneList {
+    let limit = Limit { count: 1, period: None, burst: None, key: Some(fixed_key(String::new())) };
+    LaneList(limit.line(&format!("{task}{LOCK_MARK}"), lock.to_owned()))
 }
 
 fn shorten(key: String) -> String {

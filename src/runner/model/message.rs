@@ -84,6 +84,11 @@ pub(crate) struct TaskMessage<'a> {
     #[serde(default, deserialize_with = "or_ignored", skip_serializing_if = "Option::is_none")]
     #[serde(rename = "start_by_ms")]
     pub(crate) expires_at: Option<u64>,
+    /// The retries and the timeout that its producer has set, for a worker that has only its name. Go ignores them.
+    #[serde(default, deserialize_with = "or_ignored", skip_serializing_if = "Option::is_none")]
+    pub(crate) max_retries: Option<u32>,
+    #[serde(default, deserialize_with = "or_ignored", skip_serializing_if = "Option::is_none")]
+    pub(crate) timeout_ms: Option<NonZeroU64>,
     /// The payload's own text. Parsing it would change numbers that fit no Rust type.
     #[serde(borrow, default = "null")]
     pub(crate) payload: &'a RawValue,
@@ -220,6 +225,10 @@ pub(crate) struct DelayedMessage<'a> {
     #[serde(default, deserialize_with = "or_ignored")]
     #[serde(rename = "start_by_ms")]
     pub(crate) expires_at: Option<u64>,
+    #[serde(default, deserialize_with = "or_ignored")]
+    pub(crate) max_retries: Option<u32>,
+    #[serde(default, deserialize_with = "or_ignored")]
+    pub(crate) timeout_ms: Option<NonZeroU64>,
     #[serde(borrow, default = "null")]
     pub(crate) payload: &'a RawValue,
 }
@@ -347,6 +356,8 @@ mod tests {
             task_name: "hello".into(),
             idempotency_key: None,
             expires_at: None,
+            max_retries: None,
+            timeout_ms: None,
             payload: &payload,
         };
         let expected = r#"{"unique":false,"unique_for":0,"unique_key":"","unique_lock_value":"","reservation_timeout":1,"task_name":"hello","payload":[1,"two",null]}"#;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::error::Error as StdError;
 use std::fmt;
 use std::marker::PhantomData;
+use std::num::NonZeroU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ const LONGEST_DEFAULT_BACKOFF: Duration = Duration::from_secs(24 * 60 * 60);
 const LONGEST_UNIQUE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const LONGEST_RESULT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 const SHORTEST_TIMEOUT: Duration = Duration::from_millis(10);
-const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+pub(crate) const LONGEST_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// A kind of task: its name, the type of its payload, and options such as retries.
 ///
@@ -185,6 +186,7 @@ impl<P> Task<P> {
     #[must_use]
     pub fn retries(mut self, retries: u32) -> Self {
         self.inner.retries = retries;
+        self.inner.before_payload.take();
         self
     }
 
@@ -249,6 +251,7 @@ impl<P> Task<P> {
     #[must_use]
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.inner.timeout = Some(timeout);
+        self.inner.before_payload.take();
         self
     }
 
@@ -285,12 +288,12 @@ impl<P> Task<P> {
     /// Refuses to dispatch this task while another one of its name has not ended. If a second dispatch can mean new work, use
     /// [`coalesce_by`](Self::coalesce_by) instead.
     ///
-    /// The refusal is a [`Duplicate`](ErrorKind::Duplicate) error. The lock lasts at most this long: from 1 s to a year, in whole
-    /// milliseconds. If the task fails, the time begins again with its next attempt. To refuse a repeat even after the first
-    /// task has ended, use an [idempotency key](crate::runner::Dispatch::idempotency_key).
+    /// The refusal is a [`Duplicate`](ErrorKind::Duplicate) error. To refuse a repeat even after the first task has ended, use an
+    /// [idempotency key](crate::runner::Dispatch::idempotency_key).
     ///
-    /// If a failed task's lock has expired, the task takes it again, unless the key is now in use or the server is a
-    /// cluster.
+    /// The lock expires if the task waits in the queue for longer than `lasts`, which can be from 1 s to a year, in whole
+    /// milliseconds. A run keeps the lock, and so does the backoff before a retry. See
+    /// [Unique tasks](crate::guide::unique#unique-tasks).
     ///
     /// Defaults to not unique.
     ///
@@ -473,6 +476,8 @@ impl AnyTask {
             task_name: (&*self.name).into(),
             idempotency_key: None,
             expires_at: None,
+            max_retries: Some(self.retries).filter(|retries| *retries != DEFAULT_RETRIES),
+            timeout_ms: self.timeout.map(millis).and_then(NonZeroU64::new),
             payload,
         }
     }
@@ -707,6 +712,8 @@ mod tests {
         let before = used.inner.before_payload().to_owned();
         for task in [
             used.clone().reservation_timeout(HOUR),
+            used.clone().retries(0),
+            used.clone().timeout(HOUR),
             used.clone().unique(HOUR),
             used.unique_by(HOUR, u32::to_string),
         ] {

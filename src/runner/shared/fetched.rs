@@ -138,6 +138,10 @@ impl TaskRun {
         locked(self.progress.get_or_init(Box::default))
     }
 
+    pub(crate) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::SeqCst)
+    }
+
     /// Whether it has saved a checkpoint.
     pub(crate) fn is_resumable(&self) -> bool {
         self.is_resumable.load(Ordering::SeqCst)

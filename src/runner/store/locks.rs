@@ -22,6 +22,7 @@ use crate::runner::model::{Entry, UniqueLock};
 const TAKE_LOCK: Script = script!("locks/take");
 pub(crate) const UNLOCK: Script = script!("locks/release");
 const EXTEND_LOCK: Script = script!("locks/extend");
+const HELD_WITH: Script = script!("locks/held_with");
 const RELEASE_ALL: Script = script!("locks/release_all");
 
 /// How many locks one call releases.
@@ -37,6 +38,14 @@ pub(crate) struct LockRequest<'a> {
     pub(super) lasts: Duration,
     /// A task that Redis already has gets its lock even on a full server, since only running it frees its memory.
     pub(super) ignores_maxmemory: bool,
+}
+
+/// When a worker takes the lock of a task that lacks it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum LockClaim {
+    IfFree,
+    /// Only if an earlier attempt has taken it.
+    IfOwn,
 }
 
 pub(super) struct TakenLock {
@@ -110,9 +119,11 @@ impl LockStore<'_> {
         &mut self,
         lock: &UniqueLock,
         lasts: Duration,
+        claim: LockClaim,
     ) -> Result<Option<UniqueLock>, Error> {
         let request = LockRequest::for_stored_task(self.session.keys, lock, lasts);
-        match self.take(&request, self.session.call_limit()) {
+        let command = request.take_command().arg(claim == LockClaim::IfOwn).take();
+        match request.taken(self.session.send(&request.keys[0], &command)) {
             Ok(taken) => Ok(taken.map(|taken| taken.lock)),
             Err(error) => Err(Error::call("take the unique lock of a task", error)),
         }
@@ -125,17 +136,43 @@ impl LockStore<'_> {
         self.session.connection.send_within(limit, shared, &unlock)
     }
 
-    /// Extends the locks of tasks that wait for their next attempt, and passes the first failure to `report`.
+    /// Whether the value of this lock's holder begins with `prefix`.
+    pub(super) fn is_held_with(
+        &mut self,
+        request: &LockRequest<'_>,
+        prefix: &str,
+    ) -> Result<bool, CallError> {
+        let [shared, scoped] = &request.keys;
+        self.session.query(shared, &HELD_WITH.eval_with(&[shared, scoped], &[prefix]))
+    }
+
+    /// Extends the lock of a task that is about to start, or takes it again if it has expired and is still free.
+    pub(crate) fn restore(&mut self, lock: &UniqueLock, lasts: Duration) -> Result<(), Error> {
+        let key = unique_lock(&lock.name);
+        let command = EXTEND_LOCK.eval(&[&key]).arg(&lock.value).arg(millis(lasts)).arg(true).take();
+        let reply = self.session.send(&key, &command);
+        reply.map(drop).map_err(|error| Error::call("extend the unique lock of a task that starts", error))
+    }
+
+    /// Lets each lock that its task still has last this long from now, within `limit`. Returns the first failure.
     ///
     /// A lock that is not extended expires, and another task can take it: that does less harm than a node that delays all others.
-    pub(super) fn extend_for_retries(&mut self, locks: &[&(UniqueLock, Duration)], report: impl Fn(Error)) {
+    pub(crate) fn extend(
+        &mut self,
+        locks: &[&(UniqueLock, Duration)],
+        limit: Duration,
+    ) -> Result<(), CallError> {
         let extend = |(lock, lasts): &&(UniqueLock, Duration)| {
             let key = unique_lock(&lock.name);
             let command = EXTEND_LOCK.eval(&[&key]).arg(&lock.value).arg(millis(*lasts)).take();
             (key, command)
         };
-        let replies = self.send_for_locks(self.session.call_limit(), locks.iter().map(extend));
-        if let Some(error) = replies.into_iter().find_map(Result::err) {
+        confirmations(self.send_for_locks(limit, locks.iter().map(extend))).collect()
+    }
+
+    /// Extends the locks of tasks that wait for their next attempt, and passes the first failure to `report`.
+    pub(super) fn extend_for_retries(&mut self, locks: &[&(UniqueLock, Duration)], report: impl Fn(Error)) {
+        if let Err(error) = self.extend(locks, self.session.call_limit()) {
             report(Error::call("extend the unique lock of a task that waits for its next attempt", error));
         }
     }

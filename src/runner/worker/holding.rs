@@ -16,6 +16,7 @@ mod expected;
 pub(super) mod heartbeat;
 pub(crate) mod pool;
 pub(crate) mod returns;
+pub(super) mod run_lock;
 
 use std::collections::HashSet;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 mod acl;
 mod autoscale;
+mod bare_names;
 mod bulk;
 mod by_id;
 mod callbacks;

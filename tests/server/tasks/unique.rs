@@ -1,5 +1,7 @@
 //! Unique tasks: one at a time, for as long as it has not ended.
 
+mod lines;
+mod runs;
 mod scopes;
 
 use std::convert::Infallible;

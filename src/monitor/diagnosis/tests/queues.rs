@@ -139,6 +139,7 @@ fn add_line(queue: &mut QueueSnapshot, backoff: Option<Duration>) {
         period: None,
         burst: None,
         coalesces: false,
+        is_lock: false,
         debounce: None,
         limited: 50,
         admitted: 1,

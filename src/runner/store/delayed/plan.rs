@@ -68,10 +68,13 @@ pub(crate) fn plan_task(
     let new_lock = |name| UniqueLock::new(stream, &delayed.task, name, &Sha1::digest(entry));
     let lock = lock.map(|(name, lasts)| (new_lock(name), lasts));
     let name_and_value = lock.as_ref().map(|(lock, _)| (lock.name.as_str(), lock.value.as_str()));
+    let declared = task.message(name_and_value, delayed.payload);
     let mut message = TaskMessage {
         idempotency_key: delayed.idempotency_key.clone(),
         expires_at: delayed.expires_at,
-        ..task.message(name_and_value, delayed.payload)
+        max_retries: delayed.max_retries.or(declared.max_retries),
+        timeout_ms: delayed.timeout_ms.or(declared.timeout_ms),
+        ..declared
     };
     // This instance cannot name the lock, so the worker takes it.
     if needs_lock && lock.is_none() {

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use redis::{Cmd, FromRedisValue, Value, cmd};
+use serde_json::json;
 
 use super::LimitStore;
 use crate::base::log;
@@ -30,6 +31,7 @@ pub(crate) struct StartRequest<'a> {
     pub(crate) entry: &'a Entry,
     pub(crate) consumer: &'a str,
     pub(crate) lanes: &'a LaneList,
+    pub(crate) source: LaneSource,
     /// The task has a time by which it must start.
     pub(crate) expires: bool,
     /// An earlier delivery may have started it, and crashed before that was charged.
@@ -38,6 +40,17 @@ pub(crate) struct StartRequest<'a> {
     pub(crate) may_be_replaced: bool,
     /// False for a payload that this instance will refuse. The task then takes its turn, but uses up no rate.
     pub(crate) is_charged: bool,
+}
+
+/// Where the lanes of a [`StartRequest`] come from.
+#[derive(Clone, Copy)]
+pub(crate) enum LaneSource {
+    /// This instance's definition of the task.
+    Worker,
+    /// The task's last permit, since this instance has only its name.
+    Producer,
+    /// The unique lock that it has to wait for. It gives up its other permits, and never starts as this entry.
+    Lock,
 }
 
 /// A fetched task without a permit, at its first delivery. It neither coalesces nor expires.
@@ -116,6 +129,13 @@ impl LimitStore<'_> {
         self.call(cmd("EXISTS").arg(keys.limits()).arg(keys.limit_lanes()).arg(keys.limit_tasks()), "read")
     }
 
+    /// Whether any task waits in this lock's lane, or has its permit.
+    pub(crate) fn is_in_use(&mut self, lock_lane: &LaneList) -> Result<bool, Error> {
+        let record: Option<Vec<u8>> = self
+            .call(cmd("HGET").arg(self.session.keys.limit_lanes()).arg(lock_lane.ordered_lane()), "read")?;
+        Ok(record.is_some())
+    }
+
     /// Decides whether a fetched task may start. If so, it charges the start. A task that has to wait is moved out of the
     /// stream, and held back.
     pub(crate) fn admit(&mut self, request: &StartRequest<'_>) -> Result<StartReply, Error> {
@@ -130,7 +150,16 @@ impl LimitStore<'_> {
         // A name and a value for each field.
         let values_to_copy = 2 * entry.task_fields().len();
         let is_unstarted = request.expires && !entry.has_run();
-        eval.arg(values_to_copy).arg(arrival.entry).arg(added_fields(entry, &keys.group, is_unstarted));
+        let source = match request.source {
+            LaneSource::Worker => "worker",
+            LaneSource::Producer => "producer",
+            LaneSource::Lock => "lock",
+        };
+        eval.arg(values_to_copy).arg(arrival.entry).arg(source).arg(added_fields(
+            entry,
+            &keys.group,
+            is_unstarted,
+        ));
 
         let (outcome, timer_micros, is_awaited): (String, _, _) = self.call(&eval, "check a task against")?;
         let admission = match &*outcome {
@@ -179,11 +208,12 @@ impl LimitStore<'_> {
     }
 
     /// Admits the tasks whose time has come. `declared` has the limits of each task name that this instance runs, which
-    /// tells Redis that they are still in use. It may be empty.
-    pub(crate) fn run_timers(&mut self, declared: &[(&str, LaneList)]) -> Result<TimerRun, Error> {
+    /// tells Redis that they are still in use. It may be empty. A bare name has `None`, which leaves its producers' limits in force.
+    pub(crate) fn run_timers(&mut self, declared: &[(&str, Option<LaneList>)]) -> Result<TimerRun, Error> {
         let keys = self.session.keys;
-        let by_task =
-            serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (*task, lanes.as_str())));
+        let json =
+            |lanes: &Option<LaneList>| lanes.as_ref().map_or(json!(true), |lanes| json!(lanes.as_str()));
+        let by_task = serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (*task, json(lanes))));
         let mut eval = keys.eval_limits(TIMERS, &[&keys.retries(), &keys.history()]);
         eval.arg(&keys.group).arg(by_task.to_string());
 

@@ -3,6 +3,7 @@
 --   a limit          `<task name><tab><position>`
 --   a lane           `<limit><key>`, where the key is a JSON string, with a SHA-1 for everything beyond 100 characters
 --   a pair's lane    `<lane><tab><lane>`; see pairs.lua
+--   a lock's lane    `<task name><byte 31><tab>1<the lock's name as a key>`, in which tasks wait for a unique lock
 --
 -- The position is a digit: 1 for `concurrency_by` or `coalesce_by`, 2 for `rate_limit_by`, 3 for `concurrency` and 4 for
 -- `rate_limit`. A task passes its lanes in that order. A function that takes a lane's name also takes a limit's.

@@ -33,7 +33,9 @@ local request = {
   batch = ARGV[14], lane_list = ARGV[15], kept_values = tonumber(ARGV[16]),
   -- This is its present entry, unless the task is keyless. It then comes from the stored counts, and may be malformed.
   first_entry = string.match(ARGV[17], '^%d+%-%d+$') or ARGV[6],
-  last_fields = slice(ARGV, 18),
+  -- Where the lane list comes from: 'worker', 'producer', or 'lock' if the task has to wait for its unique lock.
+  source = ARGV[18],
+  last_fields = slice(ARGV, 19),
 }
 
 check_access(queue.stream, 'XACK')
@@ -101,8 +103,9 @@ end
 
 -- Lets the task run or holds it back, saves that with `commit`, and returns the script's reply.
 -- The reply 'gone' tells the worker not to run the entry.
-local function finish(task, may_run, commit)
-  if may_run then
+local function finish(task, has_permits, commit)
+  -- The first in a lock's line gets a new entry, whose permit tells each later worker that it may ask for the lock.
+  if has_permits and request.source ~= 'lock' then
     if request.is_charged then permits.charge(task) end
     limits.check_after(task, limits.now)
     commit()
@@ -115,6 +118,7 @@ local function finish(task, may_run, commit)
   limits.hold_back(task, fields)
   -- repair.lua need not check a held-back task.
   limits.checks[task.id] = false
+  if has_permits then limits.admit(task) end
   commit()
   remove_entries(queue, {request})
   return {'gone', limits.next_timer(), 0}
@@ -147,7 +151,9 @@ if request.keeps_crashing and has_newer_rival(task) then return {'replaced', fal
 
 task.entry = request.entry
 if request.may_be_uncharged then permits.charge(task) end
-local lane_names = merge_lanes(task.lanes, limits.declare_all(request.lane_list, 'worker'))
+local lane_names = limits.declare_all(request.lane_list, request.source == 'producer' and 'producer' or 'worker')
+-- A task that waits for its lock gives up all other permits, since the lock's holder may be waiting for them.
+if request.source ~= 'lock' then lane_names = merge_lanes(task.lanes, lane_names) end
 if #lane_names == 0 then return {'run', false, 0} end
 update_lanes(task, lane_names)
 

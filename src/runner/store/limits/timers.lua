@@ -2,7 +2,8 @@
 -- A *lane* is one key of a limit, and tasks wait in its *line*. To *declare* a limit is to report how this instance has
 -- configured it; declarations.lua decides whose numbers apply.
 -- KEYS: those of `queue`.
--- ARGV: a seed for ids; then the group, and a JSON object with the lane list of each task that the instance runs.
+-- ARGV: a seed for ids; then the group, and a JSON object with the lane list of each task that the instance runs, or
+-- true if it has only the task's name.
 -- Returns how many lanes it visited, and the µs until the next timer.
 --#include "../coalesce/debounce.lua"
 --#include "../coalesce/keyless.lua"
@@ -28,9 +29,18 @@ local revisited = 0
 local oldest_entry
 
 -- Declares what this instance has for a stored limit, if it runs the limit's task.
-local function declare(name)
-  local list = lists_by_task[task_of_lane(name)]
+local function declare(name, limit)
+  local task, lock_mark = string.match(task_of_lane(name), '^(.-)(\31?)$')
+  local list = lists_by_task[task]
   if not list then return end
+
+  local is_bare = list == true
+  if lock_mark ~= '' or is_bare and limit.source == 'producer' then
+    -- Its numbers stay. This only shows that an instance can run the tasks which it holds back.
+    limit.declared = math.floor(limits.now / 1000)
+    return
+  end
+  if is_bare then list = '' end
   declarations.declare({name = name, numbers = numbers_in(list, name), rule = coalescing_rule(list), source = 'worker'})
 end
 
@@ -69,7 +79,7 @@ local has_more = false
 for i = 1, #stored_limits, 2 do
   local name = stored_limits[i]
   local limit = limits.limit(name)
-  declare(name)
+  declare(name, limit)
   revisit(name, limit)
   if limit.revisit_from then has_more = true end
 end

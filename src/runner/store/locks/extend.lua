@@ -1,8 +1,15 @@
 -- Lets a unique lock last this long from now on, if it still has this value.
 -- KEYS: lock.
--- ARGV: value, ms.
+-- ARGV: value, ms, and optionally 1 to take it again if it has expired.
 local lock = KEYS[1]
-local value, lasts = ARGV[1], ARGV[2]
+local value, lasts, may_take = ARGV[1], ARGV[2], ARGV[3] == '1'
 
-if redis.call('GET', lock) == value then return redis.call('PEXPIRE', lock, lasts) end
+local holder = redis.call('GET', lock)
+if holder == value then return redis.call('PEXPIRE', lock, lasts) end
+if may_take and not holder then
+  -- After a script's first write, a server that is out of memory lets it finish.
+  redis.call('DEL', lock)
+  redis.call('SET', lock, value, 'PX', lasts)
+  return 1
+end
 return 0

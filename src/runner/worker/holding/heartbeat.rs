@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::confirm::confirm;
 use super::returns::recover;
+use super::run_lock::extend_locks;
 use crate::base::text::counted;
 use crate::base::{Instant, log};
 use crate::runner::error::Error;
@@ -50,6 +51,10 @@ pub(crate) fn send_due(
                 format!("send the heartbeat for {tasks} of the stream {stream:?}"),
                 error,
             ));
+        }
+        if let Err(error) = extend_locks(queue, connection, &Vec::from_iter(due.iter().map(|due| &due.batch)))
+        {
+            instance.report_unless(&instance.exiting, error);
         }
     }
 

@@ -17,7 +17,7 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
     Effects, Ending, Entry, FailureKind, LaneList, NextAttempt, NextInstance, TaskMessage,
 };
-use crate::runner::store::{Admission, StartReply, StartRequest, fits_script};
+use crate::runner::store::{Admission, LaneSource, StartReply, StartRequest, fits_script};
 use crate::runner::worker::settling::settlement::{EndedTask, Settlement};
 
 /// How long a worker waits after a failed check, so that the task does not come back in a tight loop.
@@ -68,7 +68,9 @@ fn check_permit(
 ) -> LimitCheck {
     let entry = task.entry();
     let store = &task.queue.store;
-    handler.check_queue(&store.name);
+    if !lanes.is_empty() {
+        handler.check_queue(&store.name);
+    }
 
     // In a stream that keeps its entries, the permit may be another group's.
     let came_with_permit = store.options.delete_on_ack && entry.is_admitted(lanes);
@@ -93,19 +95,37 @@ fn check_permit(
         return LimitCheck::Passed;
     }
 
-    // The entry has a permit, although the task has no limits on this instance.
-    if lanes.is_empty() {
+    // The entry has a permit, although the task has no limits on this instance. A bare name takes them from that permit.
+    let permitted = entry.permit().filter(|_| lanes.is_empty()).map(LaneList::in_permit).unwrap_or_default();
+    let is_bare = handler.task.is_bare();
+    if !permitted.is_empty() && !is_bare {
         handler.warn_of_missing_limits();
     }
     let request = StartRequest {
         entry,
         consumer: &task.fetched.batch.consumer,
-        lanes,
+        lanes: if is_bare { &permitted } else { lanes },
+        source: if is_bare { LaneSource::Producer } else { LaneSource::Worker },
         expires: message.expires_at.is_some(),
         // An earlier delivery may have started the task, and crashed before the charge. It may have got its permit only then.
         may_be_uncharged: (may_charge_later || rate_use == RateUse::Fast) && entry.deliveries > 1,
         may_be_replaced,
         is_charged: rate_use != RateUse::Unreadable,
+    };
+    ask_server(task, &request)
+}
+
+/// Moves a task into the line of its unique lock. It returns to the stream once it is the first there.
+pub(super) fn join_lock_line(task: &HeldTask<'_>, message: &TaskMessage<'_>, lane: &LaneList) -> LimitCheck {
+    let request = StartRequest {
+        entry: task.entry(),
+        consumer: &task.fetched.batch.consumer,
+        lanes: lane,
+        source: LaneSource::Lock,
+        expires: message.expires_at.is_some(),
+        may_be_uncharged: false,
+        may_be_replaced: false,
+        is_charged: true,
     };
     ask_server(task, &request)
 }

@@ -116,7 +116,7 @@ pub(super) fn look_up_task<'a>(
 ) -> HeldTask<'a> {
     let message = message.as_ref();
     let handler = message.ok().and_then(|message| instance.handlers.get(&*message.task_name));
-    let retries = handler.map_or(0, Handler::retries);
+    let retries = handler.zip(message.ok()).map_or(0, |(handler, message)| handler.retries_of(message));
     let retry_limits = limits_of(instance, queue, fetched.entry(), retries);
     HeldTask { instance, queue, fetched, message, handler, retry_limits, work }
 }

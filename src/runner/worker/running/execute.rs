@@ -18,6 +18,7 @@ use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{Effects, Entry, FailureKind, NextAttempt};
 use crate::runner::shared::fetched::TaskRun;
 use crate::runner::text::UNREADABLE_PAYLOAD;
+use crate::runner::worker::holding::run_lock::secure_lock;
 
 /// Runs the user's code for a task, and records the run in the metrics. Returns its effects or its failure, for
 /// the caller to settle.
@@ -104,9 +105,13 @@ fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a Tas
         record_start(task);
     }
 
-    let mut run = TaskRun::new(handler.task.name(), Instant::now(), handler.timeout());
+    secure_lock(task.instance, task.queue, task.entry(), message);
+
+    let mut run = TaskRun::new(handler.task.name(), Instant::now(), handler.timeout_of(message));
     run.could_expire = could_expire;
-    run.is_exclusive = message.unique || handler.task.limits().has_concurrency();
+    // A bare name does not say which limits its permit is for.
+    let has_unknown_permit = task.entry().permit().is_some() && handler.task.is_bare();
+    run.is_exclusive = message.unique || handler.task.limits().has_concurrency() || has_unknown_permit;
     task.fetched.begin(run)
 }
 

@@ -12,7 +12,9 @@ use serde_json::value::RawValue;
 use super::metrics::TaskMetricsByQueue;
 use crate::base::caught;
 use crate::runner::client::{BareHandler, Context, Hooks, TaskResult};
-use crate::runner::model::{AnyTask, NextAttempt, Retry, Task, TextError, read_json};
+use crate::runner::model::{
+    AnyTask, LONGEST_TIMEOUT, NextAttempt, Retry, Task, TaskMessage, TextError, read_json,
+};
 use crate::runner::shared::timings::RunTimes;
 
 /// A task with the user's code that runs it.
@@ -135,6 +137,17 @@ impl Handler {
 
     pub(crate) fn timeout(&self) -> Option<Duration> {
         self.task.timeout()
+    }
+
+    /// The retries of a task with this message. A bare name takes those of the producer.
+    pub(crate) fn retries_of(&self, message: &TaskMessage<'_>) -> u32 {
+        message.max_retries.filter(|_| self.task.is_bare()).unwrap_or(self.retries())
+    }
+
+    /// The same for its timeout.
+    pub(crate) fn timeout_of(&self, message: &TaskMessage<'_>) -> Option<Duration> {
+        let sent = message.timeout_ms.filter(|_| self.task.is_bare());
+        sent.map(|ms| Duration::from_millis(ms.get()).min(LONGEST_TIMEOUT)).or(self.timeout())
     }
 
     /// Reads the payload, and runs the user's code inside the middleware. It catches any panic of either.

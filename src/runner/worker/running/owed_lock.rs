@@ -3,25 +3,27 @@
 //! A delayed task *owes* its lock if the leader could not compute its key: its message has the value for the lock, but is not
 //! marked as unique yet. A task from a producer that does not know its rules has neither. The first worker that can read the
 //! payload takes the lock, and puts the task back with a message that names the lock. So whatever ends the task releases the lock.
+//!
+//! While another task has the lock, these tasks wait in a *line*: a lane of the limits, with one permit for each lock. Only the task
+//! with that permit asks for the lock. It keeps the permit until it ends, so the next one asks just as the lock is released.
 
 use std::time::Duration;
 
 use sha1::{Digest, Sha1};
 
-use super::admission::{failure_to_start, hand_back_unchecked};
+use super::admission::{LimitCheck, failure_to_start, hand_back_unchecked, join_lock_line};
 use super::check::Verdict;
 use super::held_task::HeldTask;
-use crate::base::{from_unix_ms, random};
 use crate::runner::error::{Error, ErrorKind};
 use crate::runner::model::{
-    AnyTask, Counts, FailureKind, NextInstance, TaskMessage, UniqueLock, dispatched_at,
+    AnyTask, Counts, FailureKind, LaneList, NextInstance, TaskMessage, UniqueLock, lane_of_lock,
 };
-use crate::runner::store::fits_script;
+use crate::runner::store::{LockClaim, fits_script};
 use crate::runner::worker::settling::settlement::{ScheduledRetry, Settlement};
 
-/// The bounds of the pause before a task tries again for a lock that another one holds.
-const SHORTEST_PAUSE: Duration = Duration::from_secs(1);
-const LONGEST_PAUSE: Duration = Duration::from_secs(30);
+/// The bounds of the pause before the first in a line asks again. An expiry, or a holder from outside the line, wakes nobody.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 
 /// Takes the lock that a task lacks, and puts the task back to run on a later delivery. If another task holds the lock, a
 /// delayed one is a duplicate and ends as cancelled. Any other waits, since its producer was told that it will run.
@@ -48,6 +50,7 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
         }
     };
 
+    let lane = lane_of_lock(declared.name(), &name);
     let owed_value = message.owed_lock_value();
     let lock = match owed_value {
         Some(value) => UniqueLock { name, value: value.to_owned() },
@@ -59,16 +62,19 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
             &Sha1::digest(task.entry().task_id()),
         ),
     };
-    let taken = queue.store.session(&mut instance.worker_connection(queue)).locks().take_late(&lock, lasts);
-    match taken {
+    let first_for = task.entry().time_since_admission(&lane);
+    let line = (owed_value.is_none() && first_for.is_none()).then_some(&lane);
+    match take_in_turn(task, &lock, lasts, line) {
         Ok(Some(lock)) => put_back(task, Duration::ZERO, "", Some(with_lock(declared, message, &lock))),
+        Ok(None) if line.is_some() => {
+            return Some(match join_lock_line(task, message, &lane) {
+                LimitCheck::Cancelled => Verdict::Cancelled,
+                LimitCheck::Failed(failure) => Verdict::Fail(failure),
+                LimitCheck::Passed | LimitCheck::Done => Verdict::Done,
+            });
+        }
         Ok(None) if owed_value.is_none() && task.stores_retry() => {
-            // The pause grows with the task's age and is random, so that a long line of them leaves room for other work.
-            let since =
-                dispatched_at(task.entry().task_id()).or_else(|| from_unix_ms(task.entry().enqueued_ms()?));
-            let age = since.and_then(|time| time.elapsed().ok());
-            let pause = (age.unwrap_or_default() / 10).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
-            let pause = pause.mul_f64(0.5 + random::<f64>() / 2.0);
+            let pause = (first_for.unwrap_or_default() / 4).clamp(SHORTEST_PAUSE, LONGEST_PAUSE);
             put_back(task, pause, "it waits for another task with its unique key", None);
         }
         Ok(None) if owed_value.is_none() => {
@@ -86,6 +92,23 @@ pub(super) fn check_owed_lock<'a>(task: &HeldTask<'a>) -> Option<Verdict<'a>> {
         Err(error) => hand_back_unchecked(task, error),
     }
     Some(Verdict::Done)
+}
+
+/// Takes the lock, unless another task has it or is in this `line`.
+fn take_in_turn(
+    task: &HeldTask<'_>,
+    lock: &UniqueLock,
+    lasts: Duration,
+    line: Option<&LaneList>,
+) -> Result<Option<UniqueLock>, Error> {
+    let mut connection = task.instance.worker_connection(task.queue);
+    let mut session = task.queue.store.session(&mut connection);
+    let claim = match line {
+        // An earlier delivery may have taken it. The task would then wait in the line for its own lock.
+        Some(line) if session.limits().is_in_use(line)? => LockClaim::IfOwn,
+        _ => LockClaim::IfFree,
+    };
+    session.locks().take_late(lock, lasts, claim)
 }
 
 /// The task's message, naming this lock.

@@ -14,6 +14,7 @@ use std::time::Duration;
 use super::state::TIMER_RESOLUTION;
 use crate::base::Instant;
 use crate::runner::error::Error;
+use crate::runner::model::AnyTask;
 use crate::runner::store::{BoundedConnection, RepairCursor, TimerRun, unless_polled};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
@@ -59,11 +60,11 @@ impl LimitUpkeep {
     ) -> Result<Instant, Error> {
         let store = &queue.store;
         let now = Instant::now();
-        let limits = instance.handlers.iter().map(|(name, handler)| (&**name, handler.task.limits()));
+        let tasks = instance.handlers.values().map(|handler| &handler.task);
 
         // `has_records` also finds the lanes and tasks of a limit that Redis has lost, which need a repair. An instance
         // without limits only asks whether any `exist`, as from an earlier deploy, and asks less often.
-        let has_own_limits = limits.clone().any(|(_, limits)| !limits.is_empty());
+        let has_own_limits = tasks.clone().any(|task| !task.limits().is_empty());
         if has_own_limits && !store.session(connection).limits().has_records()? {
             return Ok(now + DECLARE_EVERY);
         }
@@ -76,7 +77,8 @@ impl LimitUpkeep {
             is_repair_due.then(|| store.session(connection).limits().repair_permits(&mut self.cursor));
 
         // The limits are declared even after a failed repair, or they would lapse.
-        let declared = Vec::from_iter(limits.map(|(name, limits)| (name, limits.declaration(name))));
+        let declaration = |task: &AnyTask| (!task.is_bare()).then(|| task.limits().declaration(task.name()));
+        let declared = Vec::from_iter(tasks.map(|task| (&**task.name(), declaration(task))));
         if let Some(next) = store.session(connection).limits().run_timers(&declared)?.next {
             queue.upkeep.admission_due_in(next);
         }

@@ -173,6 +173,7 @@ impl TaskName {
             period: Some(self.period()).filter(|period| !period.is_zero()),
             burst: None,
             coalesces: false,
+            is_lock: false,
             debounce: None,
             limited,
             admitted: 1,
