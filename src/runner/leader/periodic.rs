@@ -10,6 +10,7 @@
 //! while no leader could run it.
 
 pub(super) mod declared;
+mod locks;
 pub(super) mod planner;
 mod skipped;
 mod stored;

@@ -31,7 +31,7 @@ pub(crate) struct Chores {
     pub(crate) schedule_watch: ScheduleWatch,
     pub(crate) policy: Option<Arc<CapacityPolicy>>,
     pub(crate) policy_thread: ClosureThread,
-    /// Computes the unique keys of delayed tasks.
+    /// Computes the unique keys of delayed tasks and of stored schedules.
     pub(crate) key_thread: ClosureThread,
     /// Whether any callback receives measurements. If not, the queue's length is not read.
     pub(crate) has_measurement_callback: bool,

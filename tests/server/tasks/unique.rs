@@ -2,6 +2,7 @@
 
 mod lines;
 mod runs;
+mod schedules;
 mod scopes;
 
 use std::convert::Infallible;

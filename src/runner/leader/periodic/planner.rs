@@ -2,8 +2,9 @@
 
 use std::collections::{HashMap, HashSet};
 
+use super::locks::{LockTurns, ScheduleLock, locks_of};
 use super::skipped::SkippedOccurrences;
-use crate::base::{Backoff, log, millis};
+use crate::base::{Backoff, log, millis, random};
 use crate::election::store::handover::LedPeriod;
 use crate::runner::backoff::BACKOFF;
 use crate::runner::error::{Error, ErrorKind};
@@ -28,8 +29,9 @@ pub(crate) struct SchedulePlanner {
     ready_at: Option<u64>,
     /// What was due before `leads_since` was missed, except within these periods. They are read on first use.
     led_periods: Option<Vec<LedPeriod>>,
-    /// The unique schedules that are running their missed occurrences one by one, by their [`identity`].
+    /// The unique schedules that wait for their lock or run their missed occurrences one by one, by their [`identity`].
     catching_up: HashMap<(bool, String), CatchUp>,
+    turns: LockTurns,
     /// The names of the stored schedules that were logged as overridden.
     overridden: HashSet<String>,
     pub(crate) skipped: SkippedOccurrences,
@@ -39,7 +41,7 @@ pub(crate) struct SchedulePlanner {
 pub(crate) enum NextLook {
     /// It has done what it could, and goes on at this time. `u64::MAX` means never.
     Due(u64),
-    /// An earlier task holds its lock. The next attempt is at this time.
+    /// Another task holds its lock. The next attempt is at this time.
     AwaitsLock(u64),
     /// It has to be read again.
     Changed,
@@ -51,7 +53,7 @@ pub(crate) enum NextLook {
 
 type NextLooks<'a> = Vec<(&'a ScheduleRecord, NextLook)>;
 
-/// A unique schedule that runs its missed occurrences one by one, each once the one before has released the lock.
+/// A unique schedule that is behind: it waits for another's lock, or runs its missed occurrences one by one.
 #[derive(Debug)]
 struct CatchUp {
     /// Occurrences up to this time, in Unix ms, count as missed. It is fixed at the start. Otherwise a task that takes longer
@@ -106,7 +108,8 @@ impl SchedulePlanner {
         let mut looks = Vec::new();
         let mut steps = Vec::new();
         let mut tasks = 0;
-        for schedule in schedules {
+        self.turns.expire(now);
+        for (schedule, lock) in schedules.iter().zip(locks_of(term.chores, schedules)) {
             // The rest stay due, so a long catch-up takes turns with the other chores.
             if schedule.is_stored && tasks >= MAX_STORED_TASKS {
                 break;
@@ -116,7 +119,10 @@ impl SchedulePlanner {
                 looks.push((schedule, NextLook::Suspended));
                 continue;
             }
-            match self.plan(schedule, leads_since, now) {
+            match self.plan(schedule, lock, leads_since, now) {
+                Ok(planned) if self.must_give_way(&planned.step) => {
+                    looks.push((schedule, self.await_lock(&planned, now)));
+                }
                 // A stored schedule needs its next score even if nothing is due.
                 Ok(planned) if schedule.is_stored || planned.step.done_until != schedule.done_until => {
                     tasks += planned.step.due.len();
@@ -130,8 +136,8 @@ impl SchedulePlanner {
             }
         }
 
-        // Those with a lock come last, since on a cluster each takes calls of its own.
-        steps.sort_by_key(|planned| planned.step.needs_lock);
+        // Those with a lock come last, since on a cluster each takes calls of its own. The oldest gets a lock that several need.
+        steps.sort_by_key(|planned| planned.step.lock.as_ref().map(|_| planned.step.due[0]));
         let mut rest = &steps[..];
         while !rest.is_empty() {
             let count = term.session.schedules().steps_per_call(rest.iter().map(|planned| &planned.step));
@@ -146,11 +152,13 @@ impl SchedulePlanner {
     fn plan<'a>(
         &self,
         schedule: &'a ScheduleRecord,
+        lock: Option<ScheduleLock>,
         leads_since: u64,
         now: u64,
     ) -> Result<PlannedStep<'a>, Error> {
         let timing = schedule.timing()?;
-        let is_unique = schedule.task()?.unique;
+        schedule.task()?;
+        let is_unique = lock.is_some();
 
         // What was due while the schedule was retired, or is very late, was missed under any leader.
         let always_missed_until = Missed::until(schedule.revived_at, now);
@@ -176,13 +184,19 @@ impl SchedulePlanner {
             missed_until = missed_until.max(ready_at);
         }
 
+        // What has come due while an occurrence waited for another's lock would overlap that occurrence.
+        let has_waited = schedule.missed != Missed::All && self.catching_up.contains_key(&identity(schedule));
+        if has_waited && !due.is_empty() {
+            done_until = done_until.max(now);
+        }
+
         // If every missed occurrence has to run, a unique one waits for the one before it.
         let was_missed = due.first().is_some_and(|due| *due <= missed_until);
         let waits_for_lock = is_unique && schedule.missed == Missed::All && was_missed;
-        let needs_lock = is_unique && !due.is_empty();
+        let lock = lock.filter(|_| !due.is_empty());
         // One that is still behind goes after the others that are due.
         let next_look = timing.next_after(done_until).unwrap_or(u64::MAX).max(now);
-        let step = ScheduleStep { schedule, due, done_until, next_look, needs_lock, waits_for_lock };
+        let step = ScheduleStep { schedule, due, done_until, next_look, lock, waits_for_lock };
         Ok(PlannedStep { step, timing, missed_until })
     }
 
@@ -217,7 +231,7 @@ impl SchedulePlanner {
         };
 
         // An ACL that denies one lock's key refuses the whole call.
-        if part.len() > 1 && part[0].step.needs_lock {
+        if part.len() > 1 && part[0].step.lock.is_some() {
             let mut looks = Vec::new();
             for single in part.chunks(1) {
                 looks.extend(self.run_or_report(term, single, now)?);
@@ -257,7 +271,11 @@ impl SchedulePlanner {
     ) -> Result<NextLook, Error> {
         let ScheduleStep { schedule, waits_for_lock, .. } = planned.step;
         let new_catch_up = CatchUp { missed_until: planned.missed_until, backoff: BACKOFF };
+        if let Some((lock, _)) = planned.step.lock.as_ref().filter(|_| !matches!(result, ScheduleRun::Busy)) {
+            self.turns.leaves(lock, &schedule.name);
+        }
         Ok(match result {
+            ScheduleRun::Busy => self.await_lock(planned, now),
             ScheduleRun::Refused(error) => {
                 term.chores.callbacks.report(error);
                 NextLook::Failed
@@ -287,6 +305,25 @@ impl SchedulePlanner {
                 self.finish(planned, now)
             }
         })
+    }
+
+    /// Whether an older occurrence of another schedule waits for the lock that this step needs.
+    fn must_give_way(&self, step: &ScheduleStep<'_>) -> bool {
+        step.lock
+            .as_ref()
+            .is_some_and(|(lock, _)| self.turns.is_reserved(lock, &step.schedule.name, step.due[0]))
+    }
+
+    /// Leaves an occurrence due, because its lock is another's. However long that takes, it does not count as missed.
+    fn await_lock(&mut self, planned: &PlannedStep<'_>, now: u64) -> NextLook {
+        let ScheduleStep { schedule, lock, due, .. } = &planned.step;
+        if let Some((lock, _)) = lock {
+            self.turns.waits(lock, &schedule.name, due[0], now);
+        }
+        let new_catch_up = CatchUp { missed_until: planned.missed_until, backoff: BACKOFF };
+        let pause = self.catching_up.entry(identity(schedule)).or_insert(new_catch_up).backoff.next();
+        // Of the schedules that ask together, only one can get the lock.
+        NextLook::AwaitsLock(now + millis(pause.mul_f64(0.5 + random::<f64>() / 2.0)))
     }
 
     /// Notes that a schedule is done up to the end of this step.

@@ -4,10 +4,11 @@
 -- ARGV: those of `fence`, a seed for ids, and whether the schedules are stored ones (1 or 0). Then for each schedule: its name,
 -- its version and next score (which count only if it is stored), up to when it was done, up to when it is done now, message, the
 -- times at which its tasks were due (separated by spaces), the value of its lock (empty to take none), for how many ms that
--- lasts, and whether to wait for it (1 or 0).
+-- lasts, whether to wait for an earlier task of the schedule (1 or 0), and how the values of the schedule's locks begin.
 -- Returns for each schedule one of these, or the server's error:
 -- 'done';
--- 'duplicate' if another task holds the lock, in which case none is added, and the schedule advances unless it waits;
+-- 'duplicate' if an earlier task of the schedule holds the lock: none is added, and the schedule advances unless it waits;
+-- 'busy' if any other task holds the lock, in which case the schedule stays due;
 -- 'changed' if the schedule is no longer as it was read;
 -- 'overridden' if it is stored and an instance declares its name, in which case it advances without a task.
 --
@@ -17,6 +18,7 @@
 --#include "../includes/append.lua"
 --#include "../includes/fence.lua"
 --#include "../includes/lists.lua"
+--#include "../locks/holder.lua"
 --#include "../locks/rules.lua"
 --#include "fields.lua"
 
@@ -27,7 +29,7 @@ local declared = KEYS[3]
 local schedules = are_stored and KEYS[5] or declared
 local due_index = are_stored and KEYS[6]
 local next_lock_at = are_stored and 7 or 5
-local ARGUMENTS_PER_SCHEDULE = 10
+local ARGUMENTS_PER_SCHEDULE = 11
 
 local has_checked_write = false
 -- The new score and the name of each stored schedule that has advanced.
@@ -53,6 +55,7 @@ local function read_arguments(at)
       value = lock_value,
       lasts = ARGV[at + 8],
       is_awaited = ARGV[at + 9] == '1',
+      prefix = ARGV[at + 10],
     }
     next_lock_at = next_lock_at + 2
   end
@@ -118,12 +121,13 @@ local function yield_to_namesake(schedule)
   return nil
 end
 
--- Takes the lock of a schedule's unique task. Returns nil on success, and otherwise 'duplicate' or the server's error.
+-- Takes the lock of a schedule's unique task. Returns nil on success, and otherwise 'duplicate', 'busy' or the server's error.
 local function take_lock(schedule)
   local lock = schedule.lock
   -- It picks the shared key, or the scoped key if a task of another scope holds the shared one. For a duplicate it picks none.
   local key = choose_lock(lock.shared_key, lock.scoped_key, lock.value)
   if not key then
+    if not is_held_with(lock.shared_key, lock.scoped_key, lock.prefix) then return 'busy' end
     -- A schedule that does not wait for the lock skips these occurrences.
     if not lock.is_awaited then advance(schedule) end
     return 'duplicate'

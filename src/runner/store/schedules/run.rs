@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use base32::Alphabet::Rfc4648;
 use redis::{Cmd, Value};
 use sha1::{Digest, Sha1};
 
@@ -10,7 +11,7 @@ use crate::base::millis;
 use crate::base::text::counted;
 use crate::lua::constants::NEVER_DUE_SCORE;
 use crate::runner::error::Error;
-use crate::runner::model::{ScheduleRecord, TaskMessage, UniqueLock};
+use crate::runner::model::{ScheduleRecord, UniqueLock};
 use crate::runner::store::connection::USAGE;
 use crate::runner::store::locks::LockRequest;
 use crate::runner::store::reply::{list, malformed, text};
@@ -30,17 +31,19 @@ pub(crate) struct ScheduleStep<'a> {
     pub(crate) done_until: u64,
     /// When the schedule needs a look after this step. `u64::MAX` means never.
     pub(crate) next_look: u64,
-    /// It adds a unique task.
-    pub(crate) needs_lock: bool,
-    /// If another task holds the unique lock, the occurrence stays due instead of being skipped.
+    /// If it adds a unique task, the name of the lock and how long that lasts.
+    pub(crate) lock: Option<(String, Duration)>,
+    /// If an earlier task of this schedule holds the lock, the occurrence stays due instead of being skipped.
     pub(crate) waits_for_lock: bool,
 }
 
 /// The result of a [`ScheduleStep`].
 pub(crate) enum ScheduleRun {
     Done,
-    /// Another task holds the unique lock.
+    /// An earlier task of this schedule holds the unique lock.
     Locked,
+    /// Any other task holds the lock, so the step stays due.
+    Busy,
     /// The schedule has changed since it was read.
     Changed,
     /// An instance declares the name of this stored schedule, which has advanced without a task.
@@ -54,7 +57,8 @@ enum StepLock {
     Unneeded,
     ForScript { message: String, keys: [String; 2], value: String, lasts: Duration },
     Taken { message: String, lock: UniqueLock, was_free: bool },
-    HeldByAnother,
+    HeldByEarlierTask,
+    Busy,
 }
 
 impl ScheduleStore<'_> {
@@ -63,7 +67,7 @@ impl ScheduleStore<'_> {
     /// Steps that need a lock share no call with others, so that an ACL that refuses locks delays only them.
     pub(crate) fn steps_per_call<'a>(&self, steps: impl Iterator<Item = &'a ScheduleStep<'a>>) -> usize {
         let mut steps = steps.peekable();
-        let needs_lock = steps.peek().is_some_and(|first| first.needs_lock);
+        let needs_lock = steps.peek().is_some_and(|first| first.lock.is_some());
         // A leader that crashes between the two calls leaves a lock without a task. That must not hit many schedules.
         if needs_lock && self.session.keys.is_cluster {
             return 1;
@@ -75,7 +79,7 @@ impl ScheduleStore<'_> {
             let tasks = step.due.len().max(1);
             entries += tasks;
             bytes += step.schedule.name.len() + tasks * step.schedule.message.len();
-            step.needs_lock == needs_lock && entries <= SCHEDULES_PER_CALL && bytes <= MAX_BYTES
+            step.lock.is_some() == needs_lock && entries <= SCHEDULES_PER_CALL && bytes <= MAX_BYTES
         });
         fitting.count().max(1)
     }
@@ -84,7 +88,7 @@ impl ScheduleStore<'_> {
     /// each step. `steps` must not be empty, and be all of declared or all of stored schedules.
     ///
     /// A unique task first takes its lock. If another task holds the lock, none is added, and the schedule advances only if
-    /// the step does not wait for the lock.
+    /// that task is its own and the step does not wait for it.
     pub(crate) fn run(
         &mut self,
         fence: &ChoreFence<'_>,
@@ -94,8 +98,12 @@ impl ScheduleStore<'_> {
         let key = keys.schedules();
         let locks: Vec<_> =
             steps.iter().map(|step| self.prepare_lock(fence, step)).collect::<Result<_, _>>()?;
-        if matches!((steps, &locks[..]), ([step], [StepLock::HeldByAnother]) if step.waits_for_lock) {
-            return Ok(vec![ScheduleRun::Locked]);
+        match (steps, &locks[..]) {
+            ([step], [StepLock::HeldByEarlierTask]) if step.waits_for_lock => {
+                return Ok(vec![ScheduleRun::Locked]);
+            }
+            (_, [StepLock::Busy]) => return Ok(vec![ScheduleRun::Busy]),
+            _ => {}
         }
 
         let mut script_keys = vec![key.as_str(), &keys.stream];
@@ -112,7 +120,7 @@ impl ScheduleStore<'_> {
         let mut eval = fence.eval(RUN_SCHEDULES, &script_keys);
         eval.arg(id_seed()).arg(are_stored);
         for (step, lock) in steps.iter().zip(&locks) {
-            append_step(&mut eval, step, lock);
+            append_step(&mut eval, keys, step, lock);
         }
 
         let reply = fence.send(&mut self.session, &key, &eval, || running(keys, steps))?;
@@ -139,14 +147,15 @@ impl ScheduleStore<'_> {
         fence: &ChoreFence<'_>,
         step: &ScheduleStep<'_>,
     ) -> Result<StepLock, ChoreError> {
-        if !step.needs_lock {
-            return Ok(StepLock::Unneeded);
-        }
+        let Some((name, lasts)) = step.lock.clone() else { return Ok(StepLock::Unneeded) };
 
         let keys = self.session.keys;
         let mut task = step.schedule.task()?;
-        let lasts = Duration::from_secs(task.unique_for.try_into().unwrap_or(0));
-        let lock = lock_of_next_run(keys, step.schedule, &task);
+        let lock = lock_of_next_run(keys, step.schedule, &task.task_name, name);
+        // A client that has stored the schedule may not have known that its task is unique.
+        task.unique = true;
+        task.unique_for = i64::try_from(millis(lasts).div_ceil(1000)).unwrap_or(i64::MAX);
+        task.unique_key = lock.name.clone().into();
         task.unique_lock_value = lock.value.clone().into();
         let request = LockRequest::for_stored_task(keys, &lock, lasts);
         if !keys.is_cluster {
@@ -166,14 +175,20 @@ impl ScheduleStore<'_> {
                 task.unique_key = taken.lock.name.into();
                 Ok(StepLock::Taken { message: task.to_json(), lock, was_free: taken.was_free })
             }
-            Ok(None) => Ok(StepLock::HeldByAnother),
+            Ok(None) => {
+                match self.session.locks().is_held_with(&request, &lock_prefix(keys, step.schedule)) {
+                    Ok(true) => Ok(StepLock::HeldByEarlierTask),
+                    Ok(false) => Ok(StepLock::Busy),
+                    Err(error) => Err(Error::call(running(keys, &[step]), error).into()),
+                }
+            }
             Err(error) => Err(Error::call(running(keys, &[step]), error).into()),
         }
     }
 }
 
-/// Appends the ten arguments that `run.lua` takes for a schedule.
-fn append_step(eval: &mut Cmd, step: &ScheduleStep<'_>, lock: &StepLock) {
+/// Appends the eleven arguments that `run.lua` takes for a schedule.
+fn append_step(eval: &mut Cmd, keys: &QueueKeys, step: &ScheduleStep<'_>, lock: &StepLock) {
     let schedule = step.schedule;
     let due = Vec::from_iter(step.due.iter().map(u64::to_string)).join(" ");
 
@@ -185,13 +200,14 @@ fn append_step(eval: &mut Cmd, step: &ScheduleStep<'_>, lock: &StepLock) {
             eval.arg(step.done_until).arg(message).arg(due)
         }
         // The schedule advances without a task.
-        StepLock::HeldByAnother => eval.arg(step.done_until).arg("").arg(""),
+        StepLock::HeldByEarlierTask | StepLock::Busy => eval.arg(step.done_until).arg("").arg(""),
     };
     match lock {
         StepLock::ForScript { value, lasts, .. } => eval.arg(value).arg(millis(*lasts)),
         _ => eval.arg("").arg(0),
     };
-    eval.arg(step.waits_for_lock);
+    let prefix = step.lock.as_ref().map(|_| lock_prefix(keys, schedule));
+    eval.arg(step.waits_for_lock).arg(prefix.unwrap_or_default());
 }
 
 fn parse_run(keys: &QueueKeys, step: &ScheduleStep<'_>, lock: &StepLock, reply: &Value) -> ScheduleRun {
@@ -201,17 +217,27 @@ fn parse_run(keys: &QueueKeys, step: &ScheduleStep<'_>, lock: &StepLock, reply: 
     match text(reply) {
         Some("changed") => ScheduleRun::Changed,
         Some("overridden") => ScheduleRun::Overridden,
-        Some("done") if !matches!(lock, StepLock::HeldByAnother) => ScheduleRun::Done,
+        Some("busy") => ScheduleRun::Busy,
+        Some("done") if !matches!(lock, StepLock::HeldByEarlierTask) => ScheduleRun::Done,
         // The script has replied "duplicate", or the lock was found to be held before it ran.
         _ => ScheduleRun::Locked,
     }
 }
 
 /// The lock of a unique schedule's next task. Its value is made from the schedule, so that every later attempt recognises it.
-fn lock_of_next_run(keys: &QueueKeys, schedule: &ScheduleRecord, task: &TaskMessage<'_>) -> UniqueLock {
+fn lock_of_next_run(keys: &QueueKeys, schedule: &ScheduleRecord, task: &str, name: String) -> UniqueLock {
     let digest =
         Sha1::digest(format!("{} {} {}", hash_of(keys, schedule), schedule.done_until, schedule.name));
-    UniqueLock::new(&keys.stream, &task.task_name, task.unique_key.to_string(), &digest)
+    let mut lock = UniqueLock::new(&keys.stream, task, name, &digest);
+    let prefix = lock_prefix(keys, schedule);
+    lock.value.replace_range(..prefix.len(), &prefix);
+    lock
+}
+
+/// How the value of each lock of this schedule begins, which tells its own tasks from others.
+fn lock_prefix(keys: &QueueKeys, schedule: &ScheduleRecord) -> String {
+    let digest = Sha1::digest(format!("{} {}", hash_of(keys, schedule), schedule.name));
+    base32::encode(Rfc4648 { padding: false }, &digest[..10])
 }
 
 /// The action for an error about these steps.
