@@ -54,6 +54,10 @@ fn main() -> ExitCode {
     let added = median(&Vec::from_iter(waits.iter().map(|[alone, beside]| beside - alone)));
     report::row("ms that this key adds", [String::new(), Goal::AtMost(20.0).cell(added), String::new()]);
 
+    let unique = Task::new("nop").unique(Duration::from_secs(3600));
+    let lined_up = Goal::AtLeast(50.0).cell(drain_line(emptied(&server), &unique, unit));
+    report::row("tasks/s of 10 ms that wait for one unique lock", [String::new(), lined_up, String::new()]);
+
     let metered = Task::new("nop").rate_limit(1_000_000, Duration::from_secs(1)).burst(1000);
     let [serial, metered] =
         [Task::new("nop").concurrency(1), metered].map(|task| number(drain(emptied(&server), &task, unit)));
@@ -97,9 +101,22 @@ fn fill(server: &Server, task: &Task<u64>, count: u64) {
 /// Adds this many tasks to the backlog, and runs as many. Returns the tasks a second.
 fn drain(server: &Server, task: &Task<u64>, measured: u64) -> f64 {
     fill(server, task, measured);
-    let (_, builder) = group(server);
+    rate(group(server).1.task(task, |_: &Context, _| Ok::<(), String>(())), measured)
+}
+
+/// The same for tasks of 10 ms from a producer that does not know that they are unique.
+fn drain_line(server: &Server, task: &Task<u64>, measured: u64) -> f64 {
+    fill(server, &Task::new("nop"), measured);
+    rate(
+        group(server).1.task(task, |context: &Context, _| context.sleep(Duration::from_millis(10))),
+        measured,
+    )
+}
+
+/// The tasks a second of a new runner, until it has run this many.
+fn rate(builder: Builder, measured: u64) -> f64 {
     let from = Instant::now();
-    let runner = builder.task(task, |_: &Context, _| Ok::<(), String>(())).start().expect("it starts");
+    let runner = builder.start().expect("it starts");
     while runner.activity().done < measured {
         assert!(from.elapsed() < STAGE_LIMIT, "{:?}", runner.activity());
         thread::sleep(Duration::from_millis(2));

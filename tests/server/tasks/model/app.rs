@@ -82,6 +82,8 @@ pub(super) enum Kind {
     Ordered,
     /// One at a time, with a rate that is checked at each start and never reached.
     Metered,
+    /// Unique by another key than that of its order, and with every limit. Only the order ever holds it back.
+    UniqueAndLimited,
     /// One at a time per key, and only the latest of those that wait.
     Coalescing,
     /// The same, and it waits for a quiet time, which ends only when the test skips it.
@@ -90,7 +92,7 @@ pub(super) enum Kind {
 
 impl Kind {
     /// Without `Debounced`, whose quiet time `TestClient` does not wait for.
-    pub(super) const ALL: [Self; 10] = [
+    pub(super) const ALL: [Self; 11] = [
         Self::Plain,
         Self::NoRetries,
         Self::UniqueByKey,
@@ -100,6 +102,7 @@ impl Kind {
         Self::Changed,
         Self::Ordered,
         Self::Metered,
+        Self::UniqueAndLimited,
         Self::Coalescing,
     ];
 
@@ -114,6 +117,7 @@ impl Kind {
             Self::Changed => "retry",
             Self::Ordered => "1 0 1 %d+",
             Self::Metered => "1 0 1",
+            Self::UniqueAndLimited => "report 1 0 1",
             Self::Coalescing => "coalesce 0,0",
             Self::Debounced => "quiet",
         }
@@ -146,6 +150,12 @@ impl Kind {
             Self::TimesOut => task.timeout(Duration::from_millis(50)),
             Self::Ordered => task.concurrency_by(1, |job| job.key.clone()),
             Self::Metered => task.concurrency(1).rate_limit(1000, Duration::from_secs(1)),
+            Self::UniqueAndLimited => task
+                .unique_by(HOUR, |job| job.second_key().to_owned())
+                .concurrency_by(1, |job| job.key.clone())
+                .rate_limit_by(1000, Duration::from_secs(1), |job| job.second_key().to_owned())
+                .concurrency(100)
+                .rate_limit(1000, Duration::from_secs(1)),
             Self::Coalescing => task.coalesce_by(|job| job.key.clone()),
             Self::Debounced => task.coalesce_by(|job| job.key.clone()).debounce(HOUR, 2 * HOUR),
             _ => task,
@@ -177,6 +187,7 @@ impl Job {
             &[Kind::UniqueByKey; 2],
             &[Kind::Ordered; 3],
             &[Kind::Metered; 2],
+            &[Kind::UniqueAndLimited; 2],
             &[Kind::Coalescing; 2],
         ]
         .concat();
@@ -203,7 +214,9 @@ impl Job {
     /// Jobs of one group run in order if this is the same.
     pub(super) fn lane(&self) -> Option<(usize, Kind, &str)> {
         match self.kind {
-            Kind::Ordered | Kind::Coalescing | Kind::Debounced => Some((self.queue, self.kind, &self.key)),
+            Kind::Ordered | Kind::UniqueAndLimited | Kind::Coalescing | Kind::Debounced => {
+                Some((self.queue, self.kind, &self.key))
+            }
             Kind::Metered => Some((self.queue, self.kind, "")),
             _ => None,
         }
@@ -214,8 +227,13 @@ impl Job {
         match self.kind {
             Kind::UniqueByKey => Some((self.queue, self.kind, &self.key)),
             Kind::UniqueByName => Some((self.queue, self.kind, "")),
+            Kind::UniqueAndLimited => Some((self.queue, self.kind, self.second_key())),
             _ => None,
         }
+    }
+
+    fn second_key(&self) -> &'static str {
+        ["x", "y", "z"][self.number % 3]
     }
 }
 

@@ -467,11 +467,16 @@ impl Model {
     }
 
     pub(super) fn locks(&self) -> usize {
-        self.unfinished().filter_map(|task| task.job.lock()).count()
+        self.lock_holders().count()
     }
 
     fn is_locked(&self, job: &Job) -> bool {
-        job.lock().is_some() && self.unfinished().any(|task| task.job.lock() == job.lock())
+        job.lock().is_some() && self.lock_holders().any(|task| task.job.lock() == job.lock())
+    }
+
+    fn lock_holders(&self) -> impl Iterator<Item = &ModelTask> {
+        let unique = self.tasks.iter().filter(|task| task.job.lock().is_some());
+        unique.filter(|task| task.is_unfinished() || task.state == State::Limited)
     }
 
     fn unfinished(&self) -> impl Iterator<Item = &ModelTask> {
