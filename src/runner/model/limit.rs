@@ -14,7 +14,6 @@ use sha1::{Digest, Sha1};
 
 pub(super) use self::stored::StoredLimits;
 use super::lanes::{LOCK_MARK, LaneList};
-use super::task::stored::fixed_key;
 use super::task::{KeyFunction, Task, call_key_function, key_function};
 use crate::runner::error::{Error, ErrorKind};
 
@@ -266,10 +265,10 @@ impl Limit {
     }
 }
 
-/// The only lane of a task that waits for the unique lock with this name: a concurrency limit of 1 for each lock.
+/// The only lane of a task that waits for the unique lock with this name: a `concurrency_by` of 1, with the lock as its key.
 pub(crate) fn lane_of_lock(task: &str, lock: &str) -> LaneList {
-    let limit = Limit { count: 1, period: None, burst: None, key: Some(fixed_key(String::new())) };
-    LaneList(limit.line(&format!("{task}{LOCK_MARK}"), lock.to_owned()))
+    let key = serde_json::Value::from(shorten(lock.to_owned()));
+    LaneList(format!("1 0 1 {task}{LOCK_MARK}\t1{key}\n"))
 }
 
 fn shorten(key: String) -> String {

@@ -33,7 +33,8 @@ end
 local function admit(queue, entry, id, fields, lanes)
   if not lanes:find('\t[24]') then return 'run' end
   local kept = tostring(#fields - 2)
-  return queue.call('limits/start.lua', '', entry, 'worker', '1', id, '0', '0', '0', '1', '', lanes, kept, entry, 'retry', id .. ' 0 ')[1]
+  return queue.call('limits/start.lua', '', entry, 'worker', '1', id, '0', '0', '0', '1', '', lanes, kept, entry, 'worker',
+    'retry', id .. ' 0 ')[1]
 end
 
 local function run_entries(queue)

@@ -271,7 +271,8 @@ fn a_script_reads_only_its_budget_of_held_back_tasks() {
     let id = redis.reset_with_line().remove(0);
     redis.fetch(1);
     let entry = show(&redis.command("XPENDING stream g").list()[1]);
-    let request = format!("'{entry}', 'me', 1, '{id}', 0, 0, 0, 1, '', TEN_AT_A_TIME, 2, '{entry}'");
+    let request =
+        format!("'{entry}', 'me', 1, '{id}', 0, 0, 0, 1, '', TEN_AT_A_TIME, 2, '{entry}', 'worker'");
     redis.call("limits/start.lua", QUEUE, &format!("{OPTIONS}, {request}"));
     assert_eq!(redis.command("XLEN stream").int(), 1 + 4);
 }

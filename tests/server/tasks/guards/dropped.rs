@@ -22,8 +22,9 @@ impl Start {
     fn ask(self, redis: &ScriptFixture) -> String {
         let Self { options, entry, id, keeps_crashing, lanes } = self;
         let flags = format!("0, 0, {}, 1", u8::from(keeps_crashing));
-        let arguments =
-            format!("{options}, '{entry}', 'me', 1, '{id}', {flags}, 'batch', {lanes}, 2, '{entry}'");
+        let arguments = format!(
+            "{options}, '{entry}', 'me', 1, '{id}', {flags}, 'batch', {lanes}, 2, '{entry}', 'worker'"
+        );
         show(&redis.call("limits/start.lua", QUEUE, &arguments).list()[0])
     }
 }

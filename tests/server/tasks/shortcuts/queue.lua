@@ -136,7 +136,7 @@ function queue.start(task, kind)
   local has_come_back = task.attempts > 0 and '1' or '0'
   local batch = task.tag:match(' (.*)') or ''
   local arguments = {task.entry, CONSUMER, '1', task.id, has_come_back, '0', '0', '1', batch, lanes, task.kept_values, task.entry,
-    'retry', task.id .. ' ' .. task.attempts .. ' ' .. GROUP}
+    'worker', 'retry', task.id .. ' ' .. task.attempts .. ' ' .. GROUP}
   return server.call('limits/start.lua', ending({}, arguments))[1]
 end
 

@@ -1,4 +1,4 @@
-//! The guide's program that syncs schedules, and the warnings for programs that differ from it.
+//! The guide's program that syncs schedules.
 
 use std::thread;
 
@@ -178,21 +178,4 @@ fn the_guides_program_sets_its_schedules_although_it_cannot_list_a_queue() -> Ta
     wait_until(|| client.stats().is_ok_and(|stats| stats.dead_letters > 0));
     assert!(info(&client, "report:acme").stored && info(&client, "report:globex").stored);
     Ok(())
-}
-
-#[test]
-fn schedules_that_share_a_unique_lock_get_one_warning() {
-    in_own_process(|| {
-        let warnings = warnings();
-        let fixture = QueueFixture::new("shared-lock");
-        let client = fixture.client().connect().expect("a client");
-        for name in ["ada", "bob", "cy"] {
-            let set = |task, schedule| client.set_schedule(task, name, rarely(schedule)).expect("it is set");
-            set(Task::<String>::new("keyed").unique_by(HOUR, String::clone), name);
-            set(Task::new("alone").unique(HOUR), "alone");
-            set(Task::new("shared").unique(HOUR), name);
-        }
-        let found = warnings.with("unique_by");
-        assert!(matches!(&found[..], [only] if only.contains("task \"shared\"")), "{found:?}");
-    });
 }
