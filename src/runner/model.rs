@@ -68,7 +68,7 @@ pub(crate) use lifecycle::{
     FailureKind, LONGEST_OFFER_MS, MIN_CRASHES, NextInstance, RetryLimits, Transition, UNKNOWN_TASK_WAIT,
     belongs_to_other_group,
 };
-pub(crate) use limit::lane_of_lock;
+pub(crate) use limit::{declarations, lane_of_lock};
 pub(crate) use message::{
     DUE_FIELD, DelayedDraft, DelayedMessage, FIELD, PreparedTask, RETRY_FIELD, Retried, TaskMessage,
     UniqueLock,

@@ -139,25 +139,32 @@ fn worst(problems: impl IntoIterator<Item = Problem>) -> Option<Problem> {
 fn overdue_schedule(queue: &QueueView<'_>, schedule: &ScheduleInfo, due: SystemTime) -> Problem {
     let mut problem = overdue(queue, "periodic tasks", due);
     problem.cause = format!("Schedule {} is late. {}", excerpt(&schedule.name, 200), problem.cause);
-    if problem.command.is_some() && schedule.missed == Missed::All {
-        // The leader works, and a unique task has to wait for the end of its last run.
+    if problem.command.is_some()
+        && let Some(reason) = excuse(schedule)
+    {
         problem = Problem::warning(ProblemKind::Overdue, problem.summary)
             .since(due)
-            .cause(format!(
-                "Schedule {} is late. It may be catching up on missed runs.",
-                excerpt(&schedule.name, 200)
-            ))
+            .cause(format!("Schedule {} is late. {reason}", excerpt(&schedule.name, 200)))
             .advice("If it stays behind, check whether its last task has ended, and read the leader's log.");
     }
     problem
+}
+
+/// Why a schedule can be late although the leader works.
+fn excuse(schedule: &ScheduleInfo) -> Option<&'static str> {
+    match schedule {
+        ScheduleInfo { missed: Missed::All, .. } => Some("It may be catching up on missed runs."),
+        ScheduleInfo { unique: true, .. } => Some("It may be waiting for a task that has its unique lock."),
+        _ => None,
+    }
 }
 
 fn late_stored_schedules(queue: &QueueView<'_>) -> Option<Problem> {
     queue.leader?;
     let stored = &queue.details.stored_schedules;
     let late = Vec::from_iter(stored.sample.iter().filter_map(|it| Some((queue.too_late(it.next)?, it))));
-    // One that may be catching up must not hide the others.
-    let (due, example) = late.iter().min_by_key(|(due, schedule)| (schedule.missed == Missed::All, *due))?;
+    // One with an excuse must not hide the others.
+    let (due, example) = late.iter().min_by_key(|(due, schedule)| (excuse(schedule).is_some(), *due))?;
 
     // Those that the leader has put off are only in the sample.
     let count = counted(number(stored.due.max(late.len() as u64)), "due stored schedule");

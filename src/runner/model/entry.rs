@@ -131,8 +131,8 @@ impl Entry {
         fields.iter().take(len.unwrap_or(fields.len())).collect()
     }
 
-    /// The record of an admitted task's permits: a line with its entry's id, and its [`LaneList`]. The id makes the field
-    /// worthless in a copy, such as a retry or a requeued dead letter, whichever version has made it.
+    /// The record of an admitted task's permits: a line with its entry's id, and its [`LaneList`]. A copy, such as a retry or a
+    /// requeued dead letter, has another id. So there the field admits nothing, and only says which lanes the task had.
     pub(crate) fn permit(&self) -> Option<&[u8]> {
         self.fields.values_from(1, "permit").next()
     }

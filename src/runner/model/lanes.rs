@@ -8,7 +8,7 @@
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LaneList(pub(super) String);
 
-/// Follows the task's name in the lane of a unique lock. No name has a control character, so no task declares or removes that lane.
+/// Follows the task's name in the lane of a unique lock. No name has a control character, so that is no limit of any task.
 pub(super) const LOCK_MARK: char = '\u{1f}';
 
 impl LaneList {
@@ -24,6 +24,11 @@ impl LaneList {
 
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Whether any lane has a concurrency limit, whose period is 0.
+    pub(crate) fn has_concurrency(&self) -> bool {
+        self.lines().lines().any(|line| line.split(' ').nth(1) == Some("0"))
     }
 
     pub(crate) fn is_coalescing(&self) -> bool {

@@ -14,7 +14,7 @@ use sha1::{Digest, Sha1};
 
 pub(super) use self::stored::StoredLimits;
 use super::lanes::{LOCK_MARK, LaneList};
-use super::task::{KeyFunction, Task, call_key_function, key_function};
+use super::task::{AnyTask, KeyFunction, Task, call_key_function, key_function};
 use crate::runner::error::{Error, ErrorKind};
 
 const SHORTEST_PERIOD: Duration = Duration::from_millis(1);
@@ -269,6 +269,14 @@ impl Limit {
 pub(crate) fn lane_of_lock(task: &str, lock: &str) -> LaneList {
     let key = serde_json::Value::from(shorten(lock.to_owned()));
     LaneList(format!("1 0 1 {task}{LOCK_MARK}\t1{key}\n"))
+}
+
+/// What a worker declares for a task, by the name in its lanes: its limits, which a bare name leaves open, and its locks' line.
+pub(crate) fn declarations(task: &AnyTask) -> [(String, Option<LaneList>); 2] {
+    let name = task.name();
+    let limits = (!task.is_bare()).then(|| task.limits().declaration(name));
+    let line = if task.is_unique() { lane_of_lock(name, "") } else { LaneList::default() };
+    [(name.to_string(), limits), (format!("{name}{LOCK_MARK}"), Some(line))]
 }
 
 fn shorten(key: String) -> String {

@@ -140,23 +140,26 @@ pub struct ScheduleInfo {
     /// When it has added its task to the queue last, by the server's clock.
     pub last: Option<SystemTime>,
     /// When it is due next. `None` if it is paused, is no longer declared, or will never be due.
-    /// If that time has passed, the group has no leader.
+    /// If that time has passed, the group has no leader, or the schedule waits for its task's unique lock.
     pub next: Option<SystemTime>,
     /// Whether it comes from [`Client::set_schedule`](crate::runner::Client::set_schedule), and so needs no declaration.
     pub stored: bool,
+    /// Whether its task was [unique](crate::runner::Task::unique) when it was declared or set.
+    pub unique: bool,
 }
 
 impl From<ScheduleRecord> for ScheduleInfo {
     fn from(record: ScheduleRecord) -> Self {
         let next = record.timing().ok().and_then(|timing| timing.next_after(record.done_until));
-        let (task, payload) = record.task().map_or_else(
+        let (task, payload, unique) = record.task().map_or_else(
             |_| Default::default(),
-            |message| (message.task_name.to_string(), message.payload.get().to_owned()),
+            |message| (message.task_name.to_string(), message.payload.get().to_owned(), message.unique),
         );
         let last = record.last_id.as_deref().and_then(|id| id.split('-').next()?.parse().ok());
         Self {
             task,
             payload,
+            unique,
             missed: record.missed,
             stored: record.is_stored,
             paused: record.is_paused,

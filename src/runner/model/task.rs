@@ -99,7 +99,7 @@ pub struct Task<P> {
 pub struct AnyTask {
     name: Arc<str>,
     queue: Option<Arc<str>>,
-    retries: u32,
+    retries: Option<u32>,
     /// For how long its result is kept, if it has one.
     result_kept_for: Option<Duration>,
     /// How long to wait after a failed attempt. Without it, the default is used.
@@ -185,7 +185,7 @@ impl<P> Task<P> {
     #[doc(alias = "max_retries", alias = "attempts")]
     #[must_use]
     pub fn retries(mut self, retries: u32) -> Self {
-        self.inner.retries = retries;
+        self.inner.retries = Some(retries);
         self.inner.before_payload.take();
         self
     }
@@ -405,7 +405,7 @@ impl AnyTask {
     }
 
     pub(crate) fn retries(&self) -> u32 {
-        self.retries
+        self.retries.unwrap_or(DEFAULT_RETRIES)
     }
 
     pub(crate) fn queue(&self) -> Option<&str> {
@@ -476,7 +476,7 @@ impl AnyTask {
             task_name: (&*self.name).into(),
             idempotency_key: None,
             expires_at: None,
-            max_retries: Some(self.retries).filter(|retries| *retries != DEFAULT_RETRIES),
+            max_retries: self.retries,
             timeout_ms: self.timeout.map(millis).and_then(NonZeroU64::new),
             payload,
         }
@@ -517,7 +517,7 @@ impl From<String> for AnyTask {
         Self {
             name: name.into(),
             queue: None,
-            retries: DEFAULT_RETRIES,
+            retries: None,
             result_kept_for: None,
             backoff: None,
             timeout: None,
@@ -600,7 +600,7 @@ impl fmt::Debug for AnyTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Task")
             .field("name", &self.name)
-            .field("retries", &self.retries)
+            .field("retries", &self.retries())
             .field("timeout", &self.timeout)
             .field("reservation_timeout", &self.reservation_timeout)
             .field("unique_for", &self.unique.as_ref().map(|unique| unique.lasts))

@@ -154,7 +154,7 @@ impl LockStore<'_> {
         reply.map(drop).map_err(|error| Error::call("extend the unique lock of a task that starts", error))
     }
 
-    /// Lets each lock that its task still has last this long from now, within `limit`. Returns the first failure.
+    /// Lets each lock that its task still has last at least this long from now, within `limit`. Returns the first failure.
     ///
     /// A lock that is not extended expires, and another task can take it: that does less harm than a node that delays all others.
     pub(crate) fn extend(

@@ -31,7 +31,7 @@ fn it_applies_the_producers_retries_and_timeout_also_after_a_delay() -> TaskResu
 #[test]
 fn a_worker_with_any_option_applies_its_own_retries() -> TaskResult {
     let fixture = QueueFixture::new("own");
-    let _runner = fixture.builder().task(Task::new("job").timeout(CAP), fails).start()?;
+    let _runner = fixture.builder().task(Task::new("job").retries(10), fails).start()?;
     Task::<()>::new("job").retries(0).dispatch(&fixture.client().connect()?, &())?;
     wait_until(|| fixture.retry_count() == 1);
     assert!(fixture.dead_letters().is_empty());
@@ -56,6 +56,23 @@ fn it_leaves_the_producers_limit_in_force() -> TaskResult {
         }
         assert_eq!(client.stats().expect("it answers").limited, 2);
     });
+    Ok(())
+}
+
+#[test]
+fn the_latest_dispatch_sets_the_numbers_of_such_a_limit() -> TaskResult {
+    let (fixture, gate) = (QueueFixture::new("numbers"), Gate::new());
+    let (client, held) = (fixture.client().connect()?, gate.clone());
+    let _runner = fixture.builder().task("job", move |_: &Context, ()| held.pass()).start()?;
+    let dispatch =
+        |count| Task::<()>::new("job").concurrency(count).dispatch(&client, &()).expect("it is added");
+    dispatch(5);
+    gate.hold(|| {
+        dispatch(1);
+        let stats = client.stats().expect("it answers");
+        assert_eq!((stats.limits[0].count, stats.limited), (1, 1));
+    });
+    gate.hold(|| ());
     Ok(())
 }
 

@@ -21,10 +21,10 @@ A manual run does not change the next scheduled time. A resumed schedule does
 not catch up on the runs it missed while paused.
 
 `set` stores a schedule in Redis until it is removed. A new one needs --task,
-and --cron or --every. Its task is not unique, since this command does not know
-a task's options. An existing one keeps all that you leave out, including its
-queue, zone and uniqueness. However, --every discards the zone. Schedules that
-instances declare cannot be set or removed.
+and --cron or --every. Its task is unique if the instances define it so. An
+existing one keeps all that you leave out, including its queue, zone and
+uniqueness. However, --every discards the zone. Schedules that instances declare
+cannot be set or removed.
 
 Exit status:
   0  success

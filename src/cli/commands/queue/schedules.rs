@@ -193,7 +193,7 @@ impl Table {
         };
 
         let mut lines = Vec::from_iter(is_first.then(|| line("SCHEDULE", "NEXT", "LAST", "WHEN")));
-        for ScheduleInfo { name, timing, paused, last, next, stored, .. } in page {
+        for ScheduleInfo { name, timing, paused, last, next, stored, unique, .. } in page {
             let next = match next.map(|next| next.duration_since(now)) {
                 _ if *paused => "paused".to_owned(),
                 None => "never".to_owned(),
@@ -201,7 +201,8 @@ impl Table {
                 Some(Ok(_)) => "now".to_owned(),
                 Some(Err(late)) if late.duration() < LATE => "now".to_owned(),
                 Some(Err(late)) => {
-                    self.has_late = true;
+                    // A unique task may only be waiting for its lock.
+                    self.has_late |= !unique;
                     format!("{} late", short(late.duration()))
                 }
             };

@@ -390,7 +390,7 @@ fn only_a_batch_whose_members_are_gone_is_cancelled() {
 }
 
 #[test]
-fn a_schedule_that_may_be_catching_up_does_not_hide_a_late_one() {
+fn a_schedule_that_may_wait_or_be_catching_up_is_a_warning_and_hides_no_late_one() {
     let late = |missed, seconds| ScheduleInfo {
         name: format!("late-{seconds}"),
         task: "export".to_owned(),
@@ -401,7 +401,12 @@ fn a_schedule_that_may_be_catching_up_does_not_hide_a_late_one() {
         last: None,
         next: Some(ago(seconds)),
         stored: false,
+        unique: false,
     };
+    let mut queue = idle();
+    queue.details.schedules = vec![ScheduleInfo { unique: true, ..late(Missed::Skip, 600) }];
+    assert_eq!(judge(queue), ["warning overdue"]);
+
     let beside_one_late_by = |seconds| {
         let mut queue = idle();
         queue.details.schedules = vec![late(Missed::All, 600), late(Missed::Skip, seconds)];

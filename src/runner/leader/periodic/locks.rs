@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use serde_json::value::RawValue;
 
+use crate::runner::error::Error;
 use crate::runner::leader::term::Chores;
 use crate::runner::model::{AnyTask, ScheduleRecord};
 
@@ -14,31 +15,35 @@ const TURN_LASTS: u64 = 3000;
 /// A lock's name, and how long it lasts.
 pub(super) type ScheduleLock = (String, Duration);
 
-/// The lock of each schedule's task. If the stored message has none, this instance's definition of the task decides.
+/// The lock of each schedule's task, or why its message is unreadable. If the stored message has none, this instance's
+/// definition of the task decides.
 ///
 /// A schedule gets no lock if the closure for its key fails or is slow. Its task's worker then takes the lock.
-pub(super) fn locks_of(chores: &Chores, schedules: &[ScheduleRecord]) -> Vec<Option<ScheduleLock>> {
-    let mut locks = vec![None; schedules.len()];
+pub(super) fn locks_of(
+    chores: &Chores,
+    schedules: &[ScheduleRecord],
+) -> Vec<Result<Option<ScheduleLock>, Error>> {
     let mut needing_closure = Vec::<(usize, AnyTask, Box<RawValue>)>::new();
-    for (position, schedule) in schedules.iter().enumerate() {
-        let Ok(message) = schedule.task() else { continue };
-        match chores.tasks.get(&*message.task_name) {
-            _ if message.unique => {
-                locks[position] = Some((message.unique_key.to_string(), message.lock_lasts()))
-            }
+    let mut lock_of = |(position, schedule): (usize, &ScheduleRecord)| {
+        let message = schedule.task()?;
+        Ok(match chores.tasks.get(&*message.task_name) {
+            _ if schedule.is_paused || schedule.is_retired => None,
+            _ if message.unique => Some((message.unique_key.to_string(), message.lock_lasts())),
             Some(task) if task.has_key_closure() => {
                 needing_closure.push((position, task.clone(), message.payload.to_owned()));
+                None
             }
-            Some(task) => locks[position] = task.lock(message.payload).ok().flatten(),
-            None => {}
-        }
-    }
+            Some(task) => task.lock(message.payload)?,
+            None => None,
+        })
+    };
+    let mut locks = Vec::from_iter(schedules.iter().enumerate().map(&mut lock_of));
 
     if !needing_closure.is_empty() {
         let calls =
             needing_closure.into_iter().map(|(position, task, payload)| (position, task.lock(&payload)));
         for (position, lock) in chores.key_thread.start(calls).take() {
-            locks[position] = lock.ok().flatten();
+            locks[position] = Ok(lock.ok().flatten());
         }
     }
     locks

@@ -1,6 +1,7 @@
 //! Decides which occurrences of a schedule get a task, and adds those tasks. The rules are the same for declared and stored schedules.
 
 use std::collections::{HashMap, HashSet};
+use std::mem;
 
 use super::locks::{LockTurns, ScheduleLock, locks_of};
 use super::skipped::SkippedOccurrences;
@@ -15,6 +16,8 @@ use crate::schedule::{Missed, ScheduleTiming};
 
 /// For how long, in ms, the schedules wait if a new leader cannot read the earlier terms.
 pub(crate) const AWAITS_TERMS_FOR: u64 = 5000;
+/// After how many ms the log says that an occurrence waits for its lock.
+const LOG_WAIT_AFTER: u64 = 60_000;
 /// How many tasks a look adds for one schedule.
 const MAX_TASKS: usize = 100;
 /// After planning this many tasks, the planner leaves further stored schedules for their next read.
@@ -61,6 +64,14 @@ struct CatchUp {
     missed_until: u64,
     /// The pauses between attempts to take the lock.
     backoff: Backoff,
+    /// The log has said that it waits.
+    is_logged: bool,
+}
+
+impl CatchUp {
+    fn new(planned: &PlannedStep<'_>) -> Self {
+        Self { missed_until: planned.missed_until, backoff: BACKOFF, is_logged: false }
+    }
 }
 
 /// A schedule's next step, and what the leader needs once it knows the result.
@@ -69,6 +80,8 @@ pub(super) struct PlannedStep<'a> {
     pub(super) timing: ScheduleTiming,
     /// The step's occurrences up to this time, in Unix ms, were missed.
     pub(super) missed_until: u64,
+    /// It also passes occurrences that came due while it waited for its lock.
+    skips_overlaps: bool,
 }
 
 impl SchedulePlanner {
@@ -119,10 +132,7 @@ impl SchedulePlanner {
                 looks.push((schedule, NextLook::Suspended));
                 continue;
             }
-            match self.plan(schedule, lock, leads_since, now) {
-                Ok(planned) if self.must_give_way(&planned.step) => {
-                    looks.push((schedule, self.await_lock(&planned, now)));
-                }
+            match lock.and_then(|lock| self.plan(schedule, lock, leads_since, now)) {
                 // A stored schedule needs its next score even if nothing is due.
                 Ok(planned) if schedule.is_stored || planned.step.done_until != schedule.done_until => {
                     tasks += planned.step.due.len();
@@ -138,6 +148,13 @@ impl SchedulePlanner {
 
         // Those with a lock come last, since on a cluster each takes calls of its own. The oldest gets a lock that several need.
         steps.sort_by_key(|planned| planned.step.lock.as_ref().map(|_| planned.step.due[0]));
+        let mut asked = HashSet::new();
+        for planned in
+            Vec::from_iter(steps.extract_if(.., |planned| !self.may_ask(&planned.step, &mut asked)))
+        {
+            looks.push((planned.step.schedule, self.await_lock(term, &planned, now)));
+        }
+
         let mut rest = &steps[..];
         while !rest.is_empty() {
             let count = term.session.schedules().steps_per_call(rest.iter().map(|planned| &planned.step));
@@ -157,7 +174,6 @@ impl SchedulePlanner {
         now: u64,
     ) -> Result<PlannedStep<'a>, Error> {
         let timing = schedule.timing()?;
-        schedule.task()?;
         let is_unique = lock.is_some();
 
         // What was due while the schedule was retired, or is very late, was missed under any leader.
@@ -186,8 +202,10 @@ impl SchedulePlanner {
 
         // What has come due while an occurrence waited for another's lock would overlap that occurrence.
         let has_waited = schedule.missed != Missed::All && self.catching_up.contains_key(&identity(schedule));
-        if has_waited && !due.is_empty() {
-            done_until = done_until.max(now);
+        let skips_overlaps =
+            has_waited && !due.is_empty() && timing.next_after(done_until).is_some_and(|at| at <= now);
+        if skips_overlaps {
+            done_until = now;
         }
 
         // If every missed occurrence has to run, a unique one waits for the one before it.
@@ -197,7 +215,7 @@ impl SchedulePlanner {
         // One that is still behind goes after the others that are due.
         let next_look = timing.next_after(done_until).unwrap_or(u64::MAX).max(now);
         let step = ScheduleStep { schedule, due, done_until, next_look, lock, waits_for_lock };
-        Ok(PlannedStep { step, timing, missed_until })
+        Ok(PlannedStep { step, timing, missed_until, skips_overlaps })
     }
 
     /// The first period with a leader that lasts until the schedule's next occurrence, and beyond its last revival.
@@ -270,12 +288,12 @@ impl SchedulePlanner {
         now: u64,
     ) -> Result<NextLook, Error> {
         let ScheduleStep { schedule, waits_for_lock, .. } = planned.step;
-        let new_catch_up = CatchUp { missed_until: planned.missed_until, backoff: BACKOFF };
+        let new_catch_up = CatchUp::new(planned);
         if let Some((lock, _)) = planned.step.lock.as_ref().filter(|_| !matches!(result, ScheduleRun::Busy)) {
             self.turns.leaves(lock, &schedule.name);
         }
         Ok(match result {
-            ScheduleRun::Busy => self.await_lock(planned, now),
+            ScheduleRun::Busy => self.await_lock(term, planned, now),
             ScheduleRun::Refused(error) => {
                 term.chores.callbacks.report(error);
                 NextLook::Failed
@@ -297,6 +315,9 @@ impl SchedulePlanner {
                 self.finish(planned, now)
             }
             ScheduleRun::Done => {
+                if planned.skips_overlaps {
+                    term.chores.callbacks.report(duplicate_run(&schedule.name, &schedule.task()?.task_name));
+                }
                 if waits_for_lock {
                     // The next missed occurrence starts with a new backoff.
                     self.catching_up.insert(identity(schedule), new_catch_up);
@@ -307,23 +328,29 @@ impl SchedulePlanner {
         })
     }
 
-    /// Whether an older occurrence of another schedule waits for the lock that this step needs.
-    fn must_give_way(&self, step: &ScheduleStep<'_>) -> bool {
-        step.lock
-            .as_ref()
-            .is_some_and(|(lock, _)| self.turns.is_reserved(lock, &step.schedule.name, step.due[0]))
+    /// Whether a step is sent. Of those that need one lock, only the first in a look is, unless an older occurrence waits for it.
+    fn may_ask(&self, step: &ScheduleStep<'_>, asked: &mut HashSet<String>) -> bool {
+        let Some((lock, _)) = &step.lock else { return true };
+        !self.turns.is_reserved(lock, &step.schedule.name, step.due[0]) && asked.insert(lock.clone())
     }
 
-    /// Leaves an occurrence due, because its lock is another's. However long that takes, it does not count as missed.
-    fn await_lock(&mut self, planned: &PlannedStep<'_>, now: u64) -> NextLook {
+    /// Leaves an occurrence due, because its lock is another's. For the rest of this term, it does not count as missed.
+    fn await_lock(&mut self, term: &LeaderTerm<'_>, planned: &PlannedStep<'_>, now: u64) -> NextLook {
         let ScheduleStep { schedule, lock, due, .. } = &planned.step;
         if let Some((lock, _)) = lock {
             self.turns.waits(lock, &schedule.name, due[0], now);
         }
-        let new_catch_up = CatchUp { missed_until: planned.missed_until, backoff: BACKOFF };
-        let pause = self.catching_up.entry(identity(schedule)).or_insert(new_catch_up).backoff.next();
-        // Of the schedules that ask together, only one can get the lock.
-        NextLook::AwaitsLock(now + millis(pause.mul_f64(0.5 + random::<f64>() / 2.0)))
+
+        let wait = self.catching_up.entry(identity(schedule)).or_insert_with(|| CatchUp::new(planned));
+        if due[0] + LOG_WAIT_AFTER <= now && !mem::replace(&mut wait.is_logged, true) {
+            log::warn!(
+                "group {:?}: the schedule {:?} is late, because another task has its unique lock",
+                term.store().keys.group,
+                schedule.name,
+            );
+        }
+        // The pause is random, since only one of the schedules that ask together can get the lock.
+        NextLook::AwaitsLock(now + millis(wait.backoff.next().mul_f64(0.5 + random::<f64>() / 2.0)))
     }
 
     /// Notes that a schedule is done up to the end of this step.

@@ -26,7 +26,7 @@ pub(crate) struct SkippedOccurrences {
 impl SkippedOccurrences {
     /// Counts those of a step that has advanced its schedule.
     pub(super) fn add(&mut self, planned: &PlannedStep<'_>) {
-        let PlannedStep { step, timing, missed_until } = planned;
+        let PlannedStep { step, timing, missed_until, .. } = planned;
         let dispatched = step.due.iter().filter(|due| *due <= missed_until).count();
         let occurrences =
             iter::successors(timing.next_after(step.schedule.done_until), |at| timing.next_after(*at));

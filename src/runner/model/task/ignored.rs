@@ -20,18 +20,16 @@ impl AnyTask {
         } = self;
         let is_set = [
             queue.is_some(),
+            retries.is_some(),
             result_kept_for.is_some(),
             backoff.is_some(),
             timeout.is_some(),
             unique.is_some(),
         ];
-        !is_set.contains(&true)
-            && *retries == DEFAULT_RETRIES
-            && reservation_timeout.is_zero()
-            && limits.is_empty()
+        !is_set.contains(&true) && reservation_timeout.is_zero() && limits.is_empty()
     }
 
-    /// The options that are stored with a schedule, and that `used` lacks or sets differently.
+    /// The options that a schedule applies, and that `used` lacks or sets differently.
     pub(crate) fn schedule_options_lost_to(&self, used: &Self, default_queue: &str) -> Vec<&'static str> {
         let uniqueness =
             |task: &Self| task.unique.as_ref().map(|unique| (unique.lasts, unique.key.is_some()));
@@ -46,7 +44,7 @@ impl AnyTask {
     /// The options that a worker applies, and that `used` lacks or sets differently.
     pub(crate) fn worker_options_lost_to(&self, used: &Self) -> Vec<&'static str> {
         let mut setters = lost([
-            ("retries", self.retries != DEFAULT_RETRIES && self.retries != used.retries),
+            ("retries", self.retries() != DEFAULT_RETRIES && self.retries() != used.retries()),
             ("backoff", self.backoff.is_some() && used.backoff.is_none()),
             ("timeout", self.timeout.is_some() && self.timeout != used.timeout),
         ]);

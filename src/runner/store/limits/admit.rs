@@ -48,7 +48,7 @@ pub(crate) enum LaneSource {
     /// This instance's definition of the task.
     Worker,
     /// The task's last permit, since this instance has only its name.
-    Producer,
+    Permit,
     /// The unique lock that it has to wait for. It gives up its other permits, and never starts as this entry.
     Lock,
 }
@@ -152,7 +152,7 @@ impl LimitStore<'_> {
         let is_unstarted = request.expires && !entry.has_run();
         let source = match request.source {
             LaneSource::Worker => "worker",
-            LaneSource::Producer => "producer",
+            LaneSource::Permit => "permit",
             LaneSource::Lock => "lock",
         };
         eval.arg(values_to_copy).arg(arrival.entry).arg(source).arg(added_fields(
@@ -209,11 +209,12 @@ impl LimitStore<'_> {
 
     /// Admits the tasks whose time has come. `declared` has the limits of each task name that this instance runs, which
     /// tells Redis that they are still in use. It may be empty. A bare name has `None`, which leaves its producers' limits in force.
-    pub(crate) fn run_timers(&mut self, declared: &[(&str, Option<LaneList>)]) -> Result<TimerRun, Error> {
+    pub(crate) fn run_timers(&mut self, declared: &[(String, Option<LaneList>)]) -> Result<TimerRun, Error> {
         let keys = self.session.keys;
         let json =
             |lanes: &Option<LaneList>| lanes.as_ref().map_or(json!(true), |lanes| json!(lanes.as_str()));
-        let by_task = serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (*task, json(lanes))));
+        let by_task =
+            serde_json::Value::from_iter(declared.iter().map(|(task, lanes)| (task.as_str(), json(lanes))));
         let mut eval = keys.eval_limits(TIMERS, &[&keys.retries(), &keys.history()]);
         eval.arg(&keys.group).arg(by_task.to_string());
 

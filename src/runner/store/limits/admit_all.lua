@@ -16,9 +16,14 @@ local queue = {
 local limits = open_limits(queue)
 -- An instance declares its limits every second. It would hold the tasks back again, behind the others of their key.
 local DECLARED_WITHIN_MS = 3000
-for _, limit in ipairs(limits.all_limits()) do
+-- This loads them into `limits.limits`.
+limits.all_limits()
+for name, limit in pairs(limits.limits) do
   local is_recent = math.abs(limits.now / 1000 - limit.declared) < DECLARED_WITHIN_MS
-  if is_recent and limit.source == 'worker' and limit.numbers ~= NO_LIMIT then return false end
+  -- The tasks of a lock's line lose nothing by being admitted: they join it again.
+  local is_line_of_locks = string.find(name, '\31', 1, true)
+  local is_workers_limit = limit.source == 'worker' and limit.numbers ~= NO_LIMIT and not is_line_of_locks
+  if is_recent and is_workers_limit then return false end
 end
 
 local count = limits.count_held_back()

@@ -1,10 +1,10 @@
 -- Which numbers a limit has, when producers and workers declare different ones.
 --
--- The strictest declaration of a live worker wins. A producer's counts until a worker has made one. A looser declaration has to
+-- The strictest declaration of a live worker wins. Until a worker has made one, the latest dispatch does. A looser declaration has to
 -- be repeated before it applies. An expiry of the stricter one would not do, since that would pass in every outage.
 --
 -- A *declaration* is a table with a limit's `name`, its `numbers`, the task's coalescing `rule` if it has one, and the `source`:
--- 'worker' or 'producer'.
+-- 'worker', 'producer', or 'permit' if it only repeats what has once admitted a task.
 --
 -- The *numbers* are a text with the limit's count, period and burst. A *rule* has the times by which a key is debounced.
 --#include "lane_list.lua"
@@ -64,7 +64,7 @@ local function open_declarations(records)
     limit.interval, limit.burst = read_numbers(declaration.numbers)
     limit.disputed = 0
     limit.declared = now_ms
-    limit.source = declaration.source
+    limit.source = declaration.source == 'worker' and 'worker' or 'producer'
   end
 
   -- Counts a looser declaration, at most one in a second. `declared` is when a declaration was last applied or counted.
@@ -81,8 +81,11 @@ local function open_declarations(records)
     local is_in_force = limit.source ~= nil
     local was_set_by_worker = limit.source == 'worker'
 
-    -- A producer never changes numbers that are in force. It may set a rule, unless a worker has set one.
+    if declaration.source == 'permit' and is_in_force then return end
+
+    -- A producer may set numbers and a rule, each unless a worker has.
     if declaration.source == 'producer' and is_in_force then
+      if not was_set_by_worker and declaration.numbers ~= limit.numbers then apply_numbers(limit, declaration) end
       local has_workers_rule = was_set_by_worker and limit.coalescing
       if declaration.rule and not has_workers_rule then apply_rule(limit, declaration) end
       return

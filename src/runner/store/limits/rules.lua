@@ -70,7 +70,7 @@ local function open_limits(queue)
   end
 
   -- Declares the limits of a lane list, and returns the names of its lanes.
-  -- `source` is 'worker' or 'producer'; declarations.lua decides whose numbers apply.
+  -- declarations.lua explains `source`, and decides whose numbers apply.
   function limits.declare_all(list, source)
     declarations = declarations or open_declarations(limits)
     return declarations.declare_all(list, source)

@@ -33,7 +33,7 @@ local request = {
   batch = ARGV[14], lane_list = ARGV[15], kept_values = tonumber(ARGV[16]),
   -- This is its present entry, unless the task is keyless. It then comes from the stored counts, and may be malformed.
   first_entry = string.match(ARGV[17], '^%d+%-%d+$') or ARGV[6],
-  -- Where the lane list comes from: 'worker', 'producer', or 'lock' if the task has to wait for its unique lock.
+  -- Where the lane list comes from: 'worker', 'permit', or 'lock' if the task has to wait for its unique lock.
   source = ARGV[18],
   last_fields = slice(ARGV, 19),
 }
@@ -151,7 +151,7 @@ if request.keeps_crashing and has_newer_rival(task) then return {'replaced', fal
 
 task.entry = request.entry
 if request.may_be_uncharged then permits.charge(task) end
-local lane_names = limits.declare_all(request.lane_list, request.source == 'producer' and 'producer' or 'worker')
+local lane_names = limits.declare_all(request.lane_list, request.source == 'lock' and 'worker' or request.source)
 -- A task that waits for its lock gives up all other permits, since the lock's holder may be waiting for them.
 if request.source ~= 'lock' then lane_names = merge_lanes(task.lanes, lane_names) end
 if #lane_names == 0 then return {'run', false, 0} end

@@ -30,12 +30,11 @@ local oldest_entry
 
 -- Declares what this instance has for a stored limit, if it runs the limit's task.
 local function declare(name, limit)
-  local task, lock_mark = string.match(task_of_lane(name), '^(.-)(\31?)$')
-  local list = lists_by_task[task]
+  local list = lists_by_task[task_of_lane(name)]
   if not list then return end
 
   local is_bare = list == true
-  if lock_mark ~= '' or is_bare and limit.source == 'producer' then
+  if is_bare and limit.source == 'producer' then
     -- Its numbers stay. This only shows that an instance can run the tasks which it holds back.
     limit.declared = math.floor(limits.now / 1000)
     return

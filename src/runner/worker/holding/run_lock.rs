@@ -1,14 +1,15 @@
 //! Keeping a unique task's lock for as long as the task runs.
 //!
 //! A lock must outlast its entry's confirmation, so that a run which is cut off from Redis is asked to end before another task can
-//! take the lock.
+//! take the lock. On a cluster the lock can be on another node, and a failure of only that node ends no run.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::base::Instant;
 use crate::runner::error::Error;
 use crate::runner::model::{Entry, TaskMessage};
-use crate::runner::shared::fetched::{EntryBatch, FetchedEntry};
+use crate::runner::shared::fetched::{EntryBatch, FetchedEntry, TaskRun};
 use crate::runner::store::BoundedConnection;
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
@@ -45,7 +46,7 @@ pub(super) fn extend_locks(
     for &batch in batches {
         for index in batch.held() {
             let fetched = FetchedEntry { batch: Arc::clone(batch), index };
-            if fetched.run().is_some_and(|run| run.is_exclusive && !run.has_ended())
+            if fetched.run().is_some_and(keeps_its_lock)
                 && let Some(Ok(message)) = fetched.entry().message().map(TaskMessage::parse)
                 && let Some(lock) = message.lock()
             {
@@ -61,6 +62,11 @@ pub(super) fn extend_locks(
     let limit = queue.heartbeat_interval().min(connection.remaining());
     let extended = queue.store.session(connection).locks().extend(&Vec::from_iter(&locks), limit);
     extended.map_err(|error| Error::call("extend the unique locks of running tasks", error))
+}
+
+/// A run that hangs beyond its timeout has been asked to end, and must not hold up its key for good.
+fn keeps_its_lock(run: &TaskRun) -> bool {
+    run.is_exclusive && !run.has_ended() && run.deadline().is_none_or(|deadline| Instant::now() < deadline)
 }
 
 /// How long a run's lock lasts at least. Other calls than heartbeats confirm an entry too, and extend no lock.

@@ -105,7 +105,7 @@ fn check_permit(
         entry,
         consumer: &task.fetched.batch.consumer,
         lanes: if is_bare { &permitted } else { lanes },
-        source: if is_bare { LaneSource::Producer } else { LaneSource::Worker },
+        source: if is_bare { LaneSource::Permit } else { LaneSource::Worker },
         expires: message.expires_at.is_some(),
         // An earlier delivery may have started the task, and crashed before the charge. It may have got its permit only then.
         may_be_uncharged: (may_charge_later || rate_use == RateUse::Fast) && entry.deliveries > 1,

@@ -15,7 +15,7 @@ use super::metrics::TaskOutcome;
 use crate::base::Instant;
 use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Effects, Entry, FailureKind, NextAttempt};
+use crate::runner::model::{Effects, Entry, FailureKind, LaneList, NextAttempt};
 use crate::runner::shared::fetched::TaskRun;
 use crate::runner::text::UNREADABLE_PAYLOAD;
 use crate::runner::worker::holding::run_lock::secure_lock;
@@ -109,9 +109,10 @@ fn begin_run<'a>(task: &'a HeldTask<'_>, runnable: &RunnableTask<'_>) -> &'a Tas
 
     let mut run = TaskRun::new(handler.task.name(), Instant::now(), handler.timeout_of(message));
     run.could_expire = could_expire;
-    // A bare name does not say which limits its permit is for.
-    let has_unknown_permit = task.entry().permit().is_some() && handler.task.is_bare();
-    run.is_exclusive = message.unique || handler.task.limits().has_concurrency() || has_unknown_permit;
+    let producers_limits = task.entry().permit().filter(|_| handler.task.is_bare()).map(LaneList::in_permit);
+    run.is_exclusive = message.unique
+        || handler.task.limits().has_concurrency()
+        || producers_limits.is_some_and(|lanes| lanes.has_concurrency());
     task.fetched.begin(run)
 }
 

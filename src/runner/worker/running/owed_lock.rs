@@ -6,6 +6,7 @@
 //!
 //! While another task has the lock, these tasks wait in a *line*: a lane of the limits, with one permit for each lock. Only the task
 //! with that permit asks for the lock. It keeps the permit until it ends, so the next one asks just as the lock is released.
+//! Only `concurrency_by` takes that permit's place, and the next one then has to poll.
 
 use std::time::Duration;
 

@@ -14,7 +14,7 @@ use std::time::Duration;
 use super::state::TIMER_RESOLUTION;
 use crate::base::Instant;
 use crate::runner::error::Error;
-use crate::runner::model::AnyTask;
+use crate::runner::model::declarations;
 use crate::runner::store::{BoundedConnection, RepairCursor, TimerRun, unless_polled};
 use crate::runner::worker::instance::Instance;
 use crate::runner::worker::instance::queue::QueueState;
@@ -77,8 +77,7 @@ impl LimitUpkeep {
             is_repair_due.then(|| store.session(connection).limits().repair_permits(&mut self.cursor));
 
         // The limits are declared even after a failed repair, or they would lapse.
-        let declaration = |task: &AnyTask| (!task.is_bare()).then(|| task.limits().declaration(task.name()));
-        let declared = Vec::from_iter(tasks.map(|task| (&**task.name(), declaration(task))));
+        let declared = Vec::from_iter(tasks.flat_map(declarations));
         if let Some(next) = store.session(connection).limits().run_timers(&declared)?.next {
             queue.upkeep.admission_due_in(next);
         }

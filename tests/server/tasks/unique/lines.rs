@@ -5,7 +5,8 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, unbounded};
-use harness::{CAP, Gate, Server, command_proxy, eventually, wait_until};
+use harness::command_line::taskrunner;
+use harness::{CAP, Gate, Server, command_proxy, eventually, run, wait_until};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use taskrunner::runner::{Client, Context, ErrorKind, Task, TaskQuery, TaskResult, TaskState};
@@ -107,6 +108,37 @@ fn cancelling_the_first_lets_the_next_one_ask() -> TaskResult {
     server.command(&["DEL", LOCK]);
     assert_eq!(take(&runs, 2), [1, 3]);
     assert_nothing_is_left(&server);
+    Ok(())
+}
+
+#[test]
+fn a_line_does_not_keep_an_operator_from_admitting_stranded_tasks() -> TaskResult {
+    let server = Server::start();
+    let client = client_at(&server.url());
+    server.command(&["SET", LOCK, "held by Go"]);
+    let _runner = runner_at(&server.url()).task(job(), noting().0).start()?;
+    dispatch_by_name(&client, 0..3);
+    wait_until_held_back(&client, 2);
+
+    let output = run(&mut taskrunner(&["queue", "admit", "--all", "--group", "g", "--redis", &server.url()]));
+    assert!(output.status.success(), "{output:?}");
+    wait_until_held_back(&client, 2);
+    Ok(())
+}
+
+#[test]
+fn a_deploy_that_removes_the_uniqueness_releases_the_line() -> TaskResult {
+    let server = Server::start();
+    let (client, gate) = (client_at(&server.url()), Gate::new());
+    server.command(&["SET", LOCK, "held by Go"]);
+    let old = runner_at(&server.url()).task(job(), noting().0).start()?;
+    dispatch_by_name(&client, 0..3);
+    wait_until_held_back(&client, 2);
+    old.stop(CAP)?;
+
+    let held = gate.clone();
+    let _new = runner_at(&server.url()).task("job", move |_: &Context, _: u32| held.pass()).start()?;
+    gate.hold(|| gate.hold(|| gate.hold(|| ())));
     Ok(())
 }
 

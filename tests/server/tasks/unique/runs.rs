@@ -54,6 +54,17 @@ fn each_heartbeat_extends_the_lock() {
 }
 
 #[test]
+fn a_run_that_hangs_beyond_its_timeout_loses_its_lock() -> TaskResult {
+    let (fixture, gate) = (QueueFixture::new("hung"), Gate::new());
+    let (held, task) = (gate.clone(), job().timeout(Duration::from_millis(10)).retries(0));
+    let _runner =
+        fixture.reclaiming_builder().task(task.clone(), move |_: &Context, ()| held.pass()).start()?;
+    task.dispatch(&fixture.client().connect()?, &())?;
+    gate.hold(|| wait_until(|| fixture.server.command(&["EXISTS", LOCK]).int() == 0));
+    Ok(())
+}
+
+#[test]
 fn a_task_whose_lock_has_gone_to_a_later_one_while_it_waited_still_runs() -> TaskResult {
     let (fixture, (work, runs)) = (QueueFixture::new("late"), noting());
     job().dispatch(&fixture.client().connect()?, &())?;

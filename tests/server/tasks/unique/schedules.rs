@@ -1,7 +1,7 @@
 //! An occurrence is skipped only behind an unfinished task of its own schedule. Behind any other, it waits.
 
 use std::collections::HashMap;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use crossbeam_channel::unbounded;
 use harness::{CAP, Gate, Server, wait_until};
@@ -38,16 +38,23 @@ fn an_occurrence_waits_for_a_dispatched_task_and_covers_those_that_come_due_mean
     let (task, (ran, runs)) = (Task::<()>::new("job").unique(HOUR), unbounded());
     let client = client_at(&server.url());
     let work = move |context: &Context, ()| ran.send(context.due().expect("it is periodic"));
-    let runner = runner_at(&server.url()).task(task.clone(), work).start()?;
+    let (report, reports) = unbounded();
+    let builder = runner_at(&server.url()).on_error(move |error| _ = report.send(error.kind()));
+    let runner = builder.task(task.clone(), work).start()?;
     wait_until(|| runner.is_leader());
     server.command(&["SET", "taskrunner:unique:job", "held by Go"]);
     client.set_schedule(task, &(), Schedule::every(SECOND).missed(Missed::Skip))?;
 
     let first = client.schedules()?[0].next.expect("a next run");
+    // The leader has put it off.
+    let first_ms = first.duration_since(UNIX_EPOCH)?.as_millis();
+    let score = || server.command(&["ZSCORE", "g:queue:stored-due:g", "job"]).text().parse::<u128>();
+    wait_until(|| score().is_ok_and(|score| score > first_ms));
     wait_until(|| first.elapsed().is_ok_and(|late| late > SECOND));
     server.command(&["DEL", "taskrunner:unique:job"]);
     assert_eq!(runs.recv_timeout(CAP)?, first);
     assert!(runs.recv_timeout(CAP)? > first + SECOND);
+    assert_eq!(reports.recv_timeout(CAP)?, ErrorKind::Duplicate);
     Ok(())
 }
 
