@@ -20,6 +20,7 @@ mod outage;
 mod panics;
 mod random;
 mod retry;
+mod secrets;
 mod setters;
 #[cfg(feature = "runner")]
 pub(crate) mod text;
@@ -50,6 +51,9 @@ pub(crate) use outage::OutageGate;
 pub(crate) use panics::{caught, is_caught, locked, message_of};
 pub(crate) use random::random;
 pub(crate) use retry::{Failure, retry, retry_with_pauses};
+#[cfg(feature = "cli")]
+pub(crate) use secrets::MASK;
+pub(crate) use secrets::without_secrets;
 pub(crate) use setters::{SetterCalls, set_twice};
 pub(crate) use thread::{JoinableThread, named_thread};
 #[cfg(feature = "runner")]

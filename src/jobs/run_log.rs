@@ -9,7 +9,7 @@ use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
 
-use crate::base::{Backoff, Instant, OutageGate, locked, retry};
+use crate::base::{Backoff, Instant, OutageGate, locked, retry, without_secrets};
 use crate::election::store::group_in;
 use crate::election::{Error, Group, IntoLeaseStore, Leadership, Operation};
 use crate::lua::constants::RING_SIZE;
@@ -170,6 +170,8 @@ impl RunLog {
 
     /// Records a run's outcome and the first 200 characters of `detail`. Its due time stays open.
     ///
+    /// Unless the run has succeeded, [secrets](crate::guide::monitoring#secrets-in-errors) in `detail` are masked.
+    ///
     /// This works until the next term begins, so work that is being stopped can still report. It is safe to repeat.
     ///
     /// # Errors
@@ -328,6 +330,8 @@ impl RunLog {
 impl EndedRun<'_> {
     pub(super) fn write(self, record: &RawRecord, updates: &mut Vec<Update>) {
         let Self { run, outcome, detail, output, at } = self;
+        // The detail of a success is a result, and not an error.
+        let detail = if outcome == RunOutcome::Succeeded { detail } else { &without_secrets(detail, &[]) };
         let (ended_at, detail) = (at.or(Some(record.now())), detail.chars().take(LONGEST_DETAIL).collect());
         let entry = RunRecord { ended_at, outcome, detail, ..run.clone() };
         let output = (!output.is_empty()).then(|| (run.number, output.to_owned()));

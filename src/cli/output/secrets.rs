@@ -6,9 +6,8 @@ use std::sync::{PoisonError, RwLock};
 
 use serde_json::Value;
 
+pub(crate) use crate::base::MASK;
 use crate::base::escape_controls;
-
-pub(crate) const MASK: &str = "***";
 
 /// Every spelling of the values passed to [`hide`].
 static HIDDEN: RwLock<Vec<String>> = RwLock::new(Vec::new());

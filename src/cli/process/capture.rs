@@ -2,12 +2,13 @@
 
 mod line_buffer;
 mod passage;
+mod tail;
 
-use std::collections::VecDeque;
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, PipeReader, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::os::fd::{AsFd, BorrowedFd};
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
@@ -16,12 +17,12 @@ use crossbeam_channel::{Receiver, Sender, bounded};
 use self::line_buffer::LineBuffer;
 pub(super) use self::line_buffer::READER_LIMIT;
 use self::passage::{Passage, WatchedPipe};
+use self::tail::{KeptPipe, Stream, Tail};
 use super::signals::{STOP_SIGNALS, Signals};
 use crate::base::text::counted;
 use crate::base::{Instant, locked, named_thread};
 use crate::cli::output::report;
 
-const KEPT_BYTES: usize = 4096;
 /// A longer line is printed in pieces.
 const LONGEST_LINE: u64 = 16 << 10;
 /// How long a run waits for the rest of a log once the command has ended. What is left is passed on later.
@@ -36,11 +37,9 @@ static STDERR: LineBuffer = LineBuffer::new("standard error");
 /// The streams that are still being copied, which may outlast their runs.
 static PASSAGES: Mutex<Vec<Weak<Passage>>> = Mutex::new(Vec::new());
 
-type Tail = Arc<Mutex<Captured>>;
-
 #[derive(Default)]
 pub(crate) struct Captured {
-    end: VecDeque<u8>,
+    tail: Tail,
     pub(crate) dropped_lines: usize,
     /// Why some of a stream was not passed on.
     pub(crate) stdout_loss: Option<String>,
@@ -48,7 +47,8 @@ pub(crate) struct Captured {
 }
 
 pub(crate) struct Capture {
-    tail: Tail,
+    tail: Arc<Mutex<Tail>>,
+    dropped_lines: Arc<AtomicUsize>,
     stdout: Arc<Passage>,
     stderr: Arc<Passage>,
     /// Whether the lines go through the buffer that all jobs share.
@@ -61,43 +61,43 @@ impl Capture {
     /// Replaces the command's standard output and error with pipes. With a prefix, whole lines are passed on through a
     /// buffer that all jobs share. Without one, the bytes are passed on as they come.
     pub(crate) fn start(command: &mut Command, prefix: &str, is_stdout_data: bool) -> io::Result<Self> {
-        let tail = Tail::default();
+        let tail = Arc::<Mutex<Tail>>::default();
+        let dropped_lines = Arc::<AtomicUsize>::default();
         let (running, ended) = bounded(0);
         let stdout = Arc::new(Passage::new(is_stdout_data));
         let stderr = Arc::new(Passage::new(false));
 
-        let pipe_to = |target: BorrowedFd<'_>, buffer: &'static LineBuffer, passage: &Arc<Passage>| {
-            let direct = match prefix {
-                "" => Some(File::from(target.try_clone_to_owned()?)),
-                _ => buffer.start(target).map(|()| None)?,
+        let pipe_to =
+            |stream, target: BorrowedFd<'_>, buffer: &'static LineBuffer, passage: &Arc<Passage>| {
+                let direct = match prefix {
+                    "" => Some(File::from(target.try_clone_to_owned()?)),
+                    _ => buffer.start(target).map(|()| None)?,
+                };
+                let (reader, writer) = io::pipe()?;
+
+                let mut passages = locked(&PASSAGES);
+                passages.retain(|earlier| earlier.strong_count() > 0);
+                passages.push(Arc::downgrade(passage));
+                drop(passages);
+
+                let reader = KeptPipe::new(reader, stream, Arc::clone(&tail));
+                let dropped_lines = Arc::clone(&dropped_lines);
+                let passage = Arc::clone(passage);
+                let prefix = Arc::<str>::from(prefix);
+                let running = Sender::clone(&running);
+                named_thread("tr-output").spawn(move || {
+                    match direct {
+                        Some(target) => passage.copy(reader, &target),
+                        None => copy_lines(reader, &prefix, &dropped_lines, buffer, &passage),
+                    }
+                    drop(running);
+                })?;
+                Ok::<_, io::Error>(writer)
             };
-            let (reader, writer) = io::pipe()?;
 
-            let mut passages = locked(&PASSAGES);
-            passages.retain(|earlier| earlier.strong_count() > 0);
-            passages.push(Arc::downgrade(passage));
-            drop(passages);
-
-            let tail = Arc::clone(&tail);
-            let passage = Arc::clone(passage);
-            let prefix = Arc::<str>::from(prefix);
-            let running = Sender::clone(&running);
-            named_thread("tr-output").spawn(move || {
-                match direct {
-                    Some(target) => passage.copy(reader, &target, |piece| locked(&tail).keep(piece)),
-                    None => copy_lines(reader, &prefix, &tail, buffer, &passage),
-                }
-                drop(running);
-            })?;
-            Ok::<_, io::Error>(writer)
-        };
-
-        command.stdout(pipe_to(io::stdout().as_fd(), &STDOUT, &stdout)?).stderr(pipe_to(
-            io::stderr().as_fd(),
-            &STDERR,
-            &stderr,
-        )?);
-        Ok(Self { tail, stdout, stderr, is_buffered: !prefix.is_empty(), ended })
+        command.stdout(pipe_to(Stream::Stdout, io::stdout().as_fd(), &STDOUT, &stdout)?);
+        command.stderr(pipe_to(Stream::Stderr, io::stderr().as_fd(), &STDERR, &stderr)?);
+        Ok(Self { tail, dropped_lines, stdout, stderr, is_buffered: !prefix.is_empty(), ended })
     }
 
     /// Waits a few seconds for the rest of the output. Call it when the command has ended.
@@ -138,24 +138,19 @@ impl Capture {
     }
 
     pub(crate) fn finish(self) -> Captured {
-        let captured = std::mem::take(&mut *locked(&self.tail));
-        Captured { stdout_loss: self.stdout.loss(), stderr_loss: self.stderr.loss(), ..captured }
+        Captured {
+            tail: std::mem::take(&mut *locked(&self.tail)),
+            dropped_lines: self.dropped_lines.load(Ordering::SeqCst),
+            stdout_loss: self.stdout.loss(),
+            stderr_loss: self.stderr.loss(),
+        }
     }
 }
 
 impl Captured {
-    /// The end of both streams, in the order in which it was read.
-    pub(crate) fn into_text(self) -> String {
-        let bytes = Vec::from(self.end);
-        // A replacement character is longer than the byte that it stands for.
-        let text = String::from_utf8_lossy(&bytes);
-        text[text.ceil_char_boundary(text.len().saturating_sub(KEPT_BYTES))..].to_owned()
-    }
-
-    fn keep(&mut self, piece: &[u8]) {
-        self.end.extend(piece);
-        let excess = self.end.len().saturating_sub(KEPT_BYTES);
-        self.end.drain(..excess);
+    /// The end of both streams, without secrets. `variables` are those that the command has besides ours.
+    pub(crate) fn into_text(self, variables: &[(&str, &str)]) -> String {
+        self.tail.into_text(variables)
     }
 }
 
@@ -185,7 +180,13 @@ pub(super) fn describe_dropped(lines: usize) -> String {
     format!("dropped {} of output that nobody read in time", counted(lines, "line"))
 }
 
-fn copy_lines(pipe: PipeReader, prefix: &Arc<str>, tail: &Tail, buffer: &LineBuffer, passage: &Arc<Passage>) {
+fn copy_lines(
+    pipe: KeptPipe,
+    prefix: &Arc<str>,
+    dropped_lines: &AtomicUsize,
+    buffer: &LineBuffer,
+    passage: &Arc<Passage>,
+) {
     let mut reader = BufReader::new(WatchedPipe { pipe, passage });
     loop {
         let mut line = prefix.as_bytes().to_vec();
@@ -194,13 +195,12 @@ fn copy_lines(pipe: PipeReader, prefix: &Arc<str>, tail: &Tail, buffer: &LineBuf
             passage.set_pending(false);
             return buffer.flush();
         }
-        locked(tail).keep(&line[prefix.len()..]);
         if !line.ends_with(b"\n") {
             line.push(b'\n');
         }
 
         if !buffer.push(line, prefix, passage) {
-            locked(tail).dropped_lines += 1;
+            dropped_lines.fetch_add(1, Ordering::SeqCst);
         }
     }
 }

@@ -151,7 +151,7 @@ impl<'a> Executor<'a> {
 
         let outcome = run.ending.outcome();
         let output = match outcome {
-            RunOutcome::Failed | RunOutcome::TimedOut => run.output.into_text(),
+            RunOutcome::Failed | RunOutcome::TimedOut => run.output.into_text(&self.invocation.variables()),
             _ => String::new(),
         };
         RunResult { due, outcome, detail, output }

@@ -56,6 +56,11 @@ impl Invocation {
         }
     }
 
+    /// The variables that it sets.
+    pub(crate) fn variables(&self) -> Vec<(&str, &str)> {
+        self.env.iter().filter_map(|(name, value)| Some((&**name, value.as_deref()?))).collect()
+    }
+
     /// The start of messages about this command, which names a crontab's job.
     pub(crate) fn message_prefix(&self) -> &str {
         self.output_prefix.as_deref().unwrap_or_default()

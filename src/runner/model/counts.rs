@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::abridged;
+use crate::base::{abridged, without_secrets};
 use crate::runner::error::{Error, ErrorKind};
 
 /// The field that holds [`Counts`] as JSON. Most tasks do not need it, because the field `retry` has their attempts.
@@ -123,5 +123,5 @@ pub(crate) const MAX_ERROR_CHARS: usize = 10_000;
 
 /// An error in at most this many characters. The middle is left out, because the root cause is at the end.
 pub(crate) fn stored_error(error: &Error, chars: usize) -> String {
-    abridged(&error.to_string(), chars).into_owned()
+    abridged(&without_secrets(&error.to_string(), &[]), chars).into_owned()
 }

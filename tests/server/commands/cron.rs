@@ -17,6 +17,7 @@ mod outages;
 mod probes;
 mod round_trips;
 mod saving;
+mod secrets;
 pub(crate) mod stale;
 #[cfg(target_os = "linux")]
 mod waiting_shell;

@@ -9,3 +9,4 @@ pub(crate) mod dashboard;
 mod http;
 mod log_targets;
 mod problems;
+mod secrets;

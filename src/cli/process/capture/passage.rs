@@ -1,13 +1,14 @@
 //! One captured stream of a run. It knows whether all of it has arrived, and for `run --capture` passes it on unchanged.
 
 use std::fs::File;
-use std::io::{self, PipeReader, Read, Write};
+use std::io::{self, Read, Write};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, ioctl_fionread};
 
+use super::tail::KeptPipe;
 use crate::cli::output::report;
 
 const PIECE_BYTES: usize = 8 << 10;
@@ -26,7 +27,7 @@ pub(super) struct Passage {
 
 /// A pipe whose bytes count as pending until a read finds it empty.
 pub(super) struct WatchedPipe<'a> {
-    pub(super) pipe: PipeReader,
+    pub(super) pipe: KeptPipe,
     pub(super) passage: &'a Passage,
 }
 
@@ -45,7 +46,7 @@ impl Passage {
     }
 
     /// Returns at the end of the stream. It keeps reading after a loss, so that the command is not disturbed.
-    pub(super) fn copy(&self, mut source: PipeReader, target: &File, keep: impl Fn(&[u8])) {
+    pub(super) fn copy(&self, mut source: KeptPipe, target: &File) {
         let mut buffer = [0; PIECE_BYTES];
         loop {
             let piece = match source.read(&mut buffer) {
@@ -55,7 +56,6 @@ impl Passage {
                 Err(error) => return self.lose(&error.to_string()),
             };
             self.has_pending_bytes.store(true, Ordering::SeqCst);
-            keep(piece);
             if self.loss.get().is_none()
                 && let Err(error) = write_all(target, piece)
             {

@@ -15,7 +15,9 @@ use super::metrics::TaskOutcome;
 use crate::base::Instant;
 use crate::runner::client::Context;
 use crate::runner::error::{Error, ErrorKind};
-use crate::runner::model::{Effects, Entry, FailureKind, LaneList, NextAttempt};
+use crate::runner::model::{
+    Effects, Entry, FailureKind, LaneList, MAX_ERROR_CHARS, NextAttempt, stored_error,
+};
 use crate::runner::shared::fetched::TaskRun;
 use crate::runner::text::UNREADABLE_PAYLOAD;
 use crate::runner::worker::holding::run_lock::secure_lock;
@@ -158,7 +160,7 @@ fn record_run(
     // neither a success nor a failure, so it leaves none.
     if outcome == TaskOutcome::Succeeded || TaskOutcome::FAILURES.contains(&outcome) {
         let key = coalescing_key(handler, message, task.entry());
-        let error = error.map(Error::to_string);
+        let error = error.map(|error| stored_error(error, MAX_ERROR_CHARS));
         metrics.record_details(key, error.as_deref());
     }
 }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{AnnouncedTerm, Election, ElectionStage, IoRequest, MachineDecision};
-use crate::base::{Instant, log};
+use crate::base::{Instant, log, without_secrets};
 use crate::election::leadership::Event;
 use crate::election::model::{
     Action, Demotion, Error, Hold, InstanceId, JobScript, Leader, LeaseOperation, LeaseScript,
@@ -169,7 +169,7 @@ impl Election {
             return None;
         }
         self.shared.measure(|measurements| measurements.term_failed(hangs));
-        let error = shortened(&error.to_string()).into_owned();
+        let error = shortened(&without_secrets(&error.to_string(), &[])).into_owned();
         Some(self.record(JobScript::RecordFailure { token, reason: reason.as_str(), error }))
     }
 
