@@ -8,8 +8,12 @@ use encoding_rs_io::DecodeReaderBytesBuilder;
 ///
 /// Bytes that are not UTF-8 pass through, so that the caller can name their line.
 pub(super) fn decoded(input: impl Read) -> impl Read {
-    let input = DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input);
-    LineFeeds { input, previous: 0 }
+    LineFeeds { input: as_utf8(input), previous: 0 }
+}
+
+/// Like [`decoded`], but keeps the line ends.
+pub(super) fn as_utf8(input: impl Read) -> impl Read {
+    DecodeReaderBytesBuilder::new().utf8_passthru(true).strip_bom(true).build(input)
 }
 
 /// Replaces CR and CRLF with LF.

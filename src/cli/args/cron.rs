@@ -29,7 +29,7 @@ pub(crate) struct CronOptions {
     #[arg(long)]
     pub(crate) check: bool,
 
-    /// Time zone of the jobs above any CRON_TZ, such as Europe/Berlin; they need one unless this machine is in UTC
+    /// Time zone of the jobs above any CRON_TZ, such as Europe/Berlin; required if this machine's zone gives other times than UTC
     #[arg(long, value_name = "ZONE")]
     pub(crate) zone: Option<String>,
 

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use clap::{ArgGroup, ValueEnum};
 
-use super::local_zone::missing_zone;
+use super::local_zone::LocalZone;
 use super::values::{duration, retries, retry_delay, shell_mistake, with_hint};
 use crate::cli::output::secrets::is_secret;
 use crate::cli::output::{CliError, usage};
@@ -22,7 +22,7 @@ pub(crate) struct ScheduleOptions {
     #[arg(conflicts_with_all = OTHER_MODES)]
     cron: Option<String>,
 
-    /// Time zone for --cron, such as Europe/Berlin; required unless this machine is in UTC
+    /// Time zone for --cron, such as Europe/Berlin; required if this machine's zone gives other times than UTC
     #[arg(long, value_name = "ZONE", requires = "cron", conflicts_with = "every")]
     #[arg(conflicts_with_all = OTHER_MODES)]
     zone: Option<String>,
@@ -113,7 +113,7 @@ impl ScheduleOptions {
     fn difference_from_cron(&self, schedule: &Schedule) -> Option<String> {
         // An expression may begin with `CRON_TZ=UTC`.
         let names_zone = self.zone.is_some() || self.cron.as_ref().is_some_and(|cron| cron.contains("TZ="));
-        if names_zone || schedule.is_interval() { None } else { missing_zone("--zone ") }
+        if names_zone { None } else { LocalZone::find().missing_zone(schedule, "--zone ") }
     }
 }
 

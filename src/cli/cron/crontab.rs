@@ -1,5 +1,6 @@
 //! Reading a crontab(5) file. No message quotes a command or a variable's value, which can hold passwords.
 
+mod line_ends;
 #[cfg(test)]
 mod tests;
 mod times;
@@ -13,6 +14,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use self::line_ends::with_line_feeds;
 use self::times::{difference_from_debian, split_schedule};
 use self::variables::Variables;
 use super::shell::is_known_shell;
@@ -20,12 +22,12 @@ use super::syntax::{
     ends_in_background, ends_in_escape, in_foreground, mask_quoted, starts_a_word, without_comment,
 };
 use crate::cli::args::CronOptions;
-use crate::cli::args::local_zone::is_local_zone;
+use crate::cli::args::local_zone::LocalZone;
 use crate::cli::args::schedule::zone_warning;
 use crate::cli::args::values::{duration, retries, retry_delay, timeout};
 use crate::cli::output::{CliError, report, usage};
 use crate::cli::process::{is_program, short_digest};
-use crate::cli::text::decoded;
+use crate::cli::text::as_utf8;
 use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule};
 
@@ -140,6 +142,11 @@ impl CronJob {
         self.variables.get("PATH", self.line)
     }
 
+    /// That `PATH` as its shell searches it.
+    pub(super) fn search_path(&self) -> Option<String> {
+        self.variables.search_path(self.line)
+    }
+
     pub(super) fn variable(&self, name: &str) -> Option<&str> {
         self.variables.get(name, self.line).filter(|value| !value.is_empty())
     }
@@ -157,10 +164,11 @@ impl Crontab {
         let crontab =
             Self::parse(bytes, &setting).map_err(|(line, error)| usage(format!("{path}:{line}: {error}")))?;
         crontab.warnings.iter().for_each(|(line, warning)| report(&format!("{path}:{line}: {warning}")));
-        // The advice for a missing zone may lead to this, so a running machine does not repeat it.
+        // The advice for a missing zone leads to UTC or to a machine's zone, so neither UTC nor a running machine gets this.
+        let local_zone = LocalZone::find();
         let is_moved = |job: &&CronJob| {
             job.variable("CRON_TZ")
-                .is_some_and(|zone| !job.timetable.schedule.is_interval() && !is_local_zone(zone))
+                .is_some_and(|zone| zone != "UTC" && local_zone.moves(&job.timetable.schedule))
         };
         if options.check
             && let Some(CronJob { line, zone, .. }) = crontab.jobs.iter().find(is_moved)
@@ -261,11 +269,11 @@ impl Crontab {
 
 pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, String> {
     let (path, mut bytes) = (file.display(), Vec::new());
-    let read = File::open(file).and_then(|file| decoded(file).take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    let read = File::open(file).and_then(|file| as_utf8(file).take(MAX_BYTES + 1).read_to_end(&mut bytes));
     if read.map_err(|error| format!("cannot read {path}: {error}"))? as u64 > MAX_BYTES {
         return Err(format!("{path} is larger than {} MiB, so it is not a crontab", MAX_BYTES >> 20));
     }
-    Ok(bytes)
+    Ok(with_line_feeds(&bytes))
 }
 
 struct Parser<'a> {
@@ -334,6 +342,8 @@ impl Parser<'_> {
             )?;
         let mut warn = |text: &str| self.crontab.warnings.push((number, text.to_owned()));
         match name {
+            // Cron does not let a crontab change it.
+            "LOGNAME" if value != self.setting.login => return Ok(()),
             _ if value.is_empty() => {}
             "HOME" | DIRECTORY if !Path::new(value).is_dir() => {
                 warn(&format!("{name} is not a directory on this machine, so the jobs below will fail"));
@@ -343,11 +353,6 @@ impl Parser<'_> {
                 warn("as in cron, variables in PATH are not expanded; write out every directory");
             }
             "RANDOM_DELAY" => warn("RANDOM_DELAY delays no job here; give the jobs different minutes"),
-            "LOGNAME" if value != self.setting.login => {
-                return Err("cron does not let a crontab change LOGNAME; remove this line, or to keep its value, start \
-                            taskrunner with the same LOGNAME"
-                    .to_owned());
-            }
             "CRON_TZ" => check_zone(value).map_err(|error| format!("CRON_TZ: {error}"))?,
             "MAILTO" if !self.setting.notifies => {
                 warn(
@@ -423,9 +428,9 @@ impl Parser<'_> {
         let is_plain = first.chars().all(|it| it.is_ascii_alphanumeric() || "/._-+".contains(it));
         let directory =
             self.variables.directory(number).filter(|_| first.contains('/')).map_or("", |(_, path)| path);
-        let path = self.variables.get("PATH", number);
+        let path = self.variables.search_path(number);
         let is_found = BUILTINS.split(' ').any(|it| it == first)
-            || is_program(Path::new(directory).join(first).as_ref(), path.map(AsRef::as_ref));
+            || is_program(Path::new(directory).join(first).as_ref(), path.as_ref().map(AsRef::as_ref));
         // No command starts with an option, a redirection or an address, as the arguments of `mail` do.
         let may_be_user = !is_found
             && !first.contains('/')
@@ -443,6 +448,12 @@ impl Parser<'_> {
                 "the command's first word is not an executable file on this machine, so its runs will fail";
             let advice =
                 "; if it is a user, as in /etc/cron.d, remove that column, and run taskrunner as that user";
+            if !first.contains('/') && path.is_some_and(|path| path.split(':').any(|it| it.starts_with('~')))
+            {
+                return format!(
+                    "{warning}; this shell does not expand ~ in PATH, so write out every directory"
+                );
+            }
             [warning, if may_be_user { advice } else { "" }].concat()
         }))
     }

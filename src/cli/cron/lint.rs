@@ -108,7 +108,7 @@ fn check_with_shell(job: &CronJob, probe: &mut ShellProbe<'_>, warn: impl Fn(&st
     }
     if job.not_found.is_none()
         && let Some(word) = program_after_setup(&code)
-        && !is_program(word.as_ref(), job.path().map(AsRef::as_ref))
+        && !is_program(word.as_ref(), job.search_path().as_ref().map(AsRef::as_ref))
         && (word.contains('/') || !probe.has_builtin(shell, word)?)
     {
         warn("the command's program is not an executable file on this machine, so its runs will fail");

@@ -2,14 +2,15 @@
 //!
 //! Each message gives the line to add, and the line that changes nothing. None quotes a command.
 
+use std::path::Path;
 use std::{env, io};
 
 use super::crontab::{CronJob, Crontab, DIRECTORY};
 use super::lint::USE_BASH;
 use super::shell::{ShellProbe, is_known_shell};
-use super::syntax::{ends_in_background, split_comment};
+use super::syntax::{ends_in_background, leading_cd, split_comment};
 use crate::cli::args::CronOptions;
-use crate::cli::args::local_zone::missing_zone;
+use crate::cli::args::local_zone::LocalZone;
 use crate::cli::output::{CliError, report, usage};
 use crate::cli::process::{Reaper, is_program};
 use crate::cli::release_link::is_working_directory;
@@ -26,16 +27,14 @@ pub(super) fn check(
     let jobs = || crontab.jobs.iter();
     let mut refusals = Vec::new();
 
-    let lacks_zone =
-        |job: &&CronJob| job.variable("CRON_TZ").is_none() && !job.timetable.schedule.is_interval();
-    if options.zone.is_none()
-        && let Some(job) = jobs().find(lacks_zone)
-    {
-        refusals.extend(
-            missing_zone("CRON_TZ=").map(|reason| (job.line, reason + "; that line goes above the jobs")),
-        );
+    if options.zone.is_none() {
+        let local_zone = LocalZone::find();
+        refusals.extend(jobs().filter(|job| job.variable("CRON_TZ").is_none()).find_map(|job| {
+            let reason = local_zone.missing_zone(&job.timetable.schedule, "CRON_TZ=")?;
+            Some((job.line, reason + "; that line goes above the jobs"))
+        }));
     }
-    if let Some(job) = jobs().find(|job| !job.names_directory()) {
+    if let Some(job) = jobs().find(|job| !job.names_directory() && !enters_own_directory(job)) {
         refusals.extend(missing_directory.map(|reason| (job.line, reason.to_owned())));
     }
     let mut probe = None;
@@ -72,6 +71,21 @@ pub(super) fn missing_directory() -> Option<String> {
         "no directory is named, and taskrunner was not started in the home directory, where cron runs its jobs; add \
          HOME={home} above the jobs to run them there, or {DIRECTORY}=. to keep them where taskrunner starts"
     ))
+}
+
+/// Whether nothing in the job's line depends on the directory in which it starts.
+fn enters_own_directory(job: &CronJob) -> bool {
+    let Some(cd) = leading_cd(&job.command) else { return false };
+    let target = cd.target.replace(['"', '\'', '{', '}'], "");
+    let (start, rest) = target.split_at(target.find('/').unwrap_or(target.len()));
+    let variable = if start == "~" { Some("HOME") } else { start.strip_prefix('$') };
+    let start = match variable {
+        Some(name) => job.variable(name).map(str::to_owned).or_else(|| env::var(name).ok()),
+        None => Some(start.to_owned()),
+    };
+    start
+        .map(|start| start + rest)
+        .is_some_and(|path| path.starts_with('/') && (cd.guards_rest || Path::new(&path).is_dir()))
 }
 
 /// Why this job's failures would count as successes. The probe is started only if a line needs it.

@@ -1,5 +1,32 @@
 //! A rough reading of a shell command, without running it.
 
+/// The `cd` that a command begins with.
+pub(super) struct LeadingCd<'a> {
+    /// As it is written, with any quotes.
+    pub(super) target: &'a str,
+    /// Whether nothing else runs if it fails.
+    pub(super) guards_rest: bool,
+}
+
+/// `None` if a part of the command would run in the former directory even after a successful `cd`.
+pub(super) fn leading_cd(command: &str) -> Option<LeadingCd<'_>> {
+    let arguments = without_comment(command).strip_prefix("cd")?.strip_prefix([' ', '\t'])?.trim();
+    let length = mask_quoted(arguments).chars().position(|it| " \t&;|<>".contains(it))?;
+    let (target, rest) = arguments.split_at(arguments.char_indices().nth(length)?.0);
+
+    let rest = mask_quoted(rest.trim_start());
+    let plain = ["&&", ">&", "<&", "&>", "|&"].iter().fold(rest.clone(), |text, it| text.replace(it, " "));
+    // An `&` sends the `cd` to the background together with its list, and what follows stays where it was.
+    let leaves_rest_behind =
+        !rest.starts_with(';') && plain.strip_suffix('&').unwrap_or(&plain).contains('&');
+    let returns = command.contains("OLDPWD") || rest.contains("cd -");
+    let is_followed = ["&&", "||", ";"].iter().any(|operator| rest.starts_with(operator));
+    (is_followed && !leaves_rest_behind && !returns).then(|| LeadingCd {
+        target,
+        guards_rest: rest.starts_with("|| exit") || !rest.contains(';') && !rest.contains("||"),
+    })
+}
+
 /// The command with each quoted or escaped character, and each quote, replaced by `"`.
 pub(super) fn mask_quoted(command: &str) -> String {
     let (mut quote, mut is_escaped) = (None, false);

@@ -5,6 +5,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -92,7 +93,9 @@ pub(crate) fn short_digest(bytes: &[u8]) -> String {
 pub(crate) fn is_program(name: &OsStr, path: Option<&OsStr>) -> bool {
     let path =
         path.map(OsStr::to_owned).or_else(|| env::var_os("PATH")).unwrap_or_else(|| "/bin:/usr/bin".into());
-    which::which_in(name, Some(path), ".").is_ok()
+    // `which` would expand a leading `~`, which only bash does.
+    let path = env::join_paths(env::split_paths(&path).map(|directory| Path::new(".").join(directory)));
+    which::which_in(name, path.ok(), ".").is_ok()
 }
 
 /// This process' standard input, as each run of a command should find it.

@@ -77,7 +77,10 @@ const LINES: &[(Verdict, &str)] = &[
     (Refuses, "* * * * * RECORD a\\ "),
     (Refuses, "* * * * fri-mon RECORD"),
     (Refuses, "@reboot RECORD"),
-    (Refuses, "LOGNAME=other"),
+    (Agrees, "LOGNAME=other"),
+    (Runs, "* * * * * RECORD \"$(printf 'a\rb' | tr '\r' -)\""),
+    (Runs, NEED_NO_ADVICE[0]),
+    (Agrees, NEED_NO_ADVICE[1]),
     (Agrees, "TZ=America/Lima"),
     (Runs, "{minute} {hour} * * * RECORD $(date +\\%H)"),
     (Agrees, "SHELL=/bin/bash"),
@@ -85,6 +88,8 @@ const LINES: &[(Verdict, &str)] = &[
     (Agrees, "HOME=/usr"),
     (Runs, "* * * * * RECORD ~ ./bi*"),
 ];
+/// Lines that are accepted without a zone or a directory, and run at the same times and places all the same.
+const NEED_NO_ADVICE: [&str; 2] = ["* * * * * cd /usr && RECORD bi*", "*/5 * * * * cd ~/reports && RECORD *"];
 /// The number of the line that runs every minute.
 const EVERY_MINUTE: usize = 2;
 
@@ -98,6 +103,11 @@ fn each_job_runs_as_under_debians_cron_unless_we_say_why_not() {
     for ((expected, line), verdict) in LINES.iter().zip(verdicts) {
         assert_eq!(verdict, if *expected == Runs { Agrees } else { *expected }, "{line}");
     }
+
+    let plain = NEED_NO_ADVICE.map(|line| line.replace("RECORD", "true") + "\n");
+    fs::write(machine.path("ours.crontab"), plain.concat()).expect("a writable directory");
+    let checked = run(machine.command("ours").args([THIS_BUILD, "cron", "--check", "ours.crontab"]));
+    assert!(checked.status.success(), "{checked:?}");
 
     let first_minute = start_of_a_minute();
     let lines = crontab(first_minute, &machine.path("record"));

@@ -6,9 +6,9 @@ use super::*;
 
 fn parse(text: impl AsRef<[u8]>) -> Result<Crontab, (usize, String)> {
     let mut bytes = Vec::new();
-    decoded(text.as_ref()).read_to_end(&mut bytes).expect("it is in memory");
+    as_utf8(text.as_ref()).read_to_end(&mut bytes).expect("it is in memory");
     Crontab::parse(
-        &bytes,
+        &with_line_feeds(&bytes),
         &Setting {
             zone: "UTC",
             notifies: false,

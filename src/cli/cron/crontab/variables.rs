@@ -1,6 +1,7 @@
 //! The variables of a crontab. They are stored once for all jobs, since a copy for each job would grow quadratically.
 
 use std::collections::BTreeMap;
+use std::env;
 
 use super::DIRECTORY;
 
@@ -31,6 +32,20 @@ impl Variables {
         let named = |name| Some((name, self.get(name, line).filter(|value| !value.is_empty())?));
         let own = named(DIRECTORY);
         own.filter(|(_, value)| *value != ".").or_else(|| named("HOME")).or(own)
+    }
+
+    /// The file's `PATH` on this line, as the job's shell searches it. Only bash expands a `~` there.
+    pub(super) fn search_path(&self, line: usize) -> Option<String> {
+        let path = self.get("PATH", line)?;
+        let is_bash = self.get("SHELL", line).is_some_and(|shell| shell.rsplit('/').next() == Some("bash"));
+        let home = self.get("HOME", line).map(str::to_owned).or_else(|| env::var("HOME").ok());
+        let Some(home) = home.filter(|_| is_bash) else { return Some(path.to_owned()) };
+
+        let expand = |directory: &str| match directory.strip_prefix("~/") {
+            Some(rest) => format!("{home}/{rest}"),
+            None => directory.to_owned(),
+        };
+        Some(Vec::from_iter(path.split(':').map(expand)).join(":"))
     }
 
     /// The variables that are set on this line, sorted by name.

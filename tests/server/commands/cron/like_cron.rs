@@ -51,6 +51,93 @@ fn a_crontab_needs_a_zone_unless_the_machine_is_in_utc() {
 }
 
 #[test]
+fn a_line_needs_no_zone_if_its_times_are_those_of_utc() {
+    let fleet = CronFixture::new();
+    for (tz, times, status) in [
+        ("Europe/Berlin", "*/5 * * * *", 0),
+        ("Europe/Berlin", "@hourly", 0),
+        ("Europe/Berlin", "0 3 31 2 *", 0),
+        ("Asia/Tokyo", "0 */3 * * *", 0),
+        ("Asia/Kathmandu", "*/15 * * * *", 0),
+        ("Europe/Berlin", "0 */2 * * *", 2),
+        ("Europe/Berlin", "*/5 * * * MON", 2),
+        // It runs only once in the hour that autumn repeats.
+        ("Europe/Berlin", "0 0-23 * * *", 2),
+        ("Asia/Kathmandu", "*/10 * * * *", 2),
+    ] {
+        fleet.write("crontab", &format!("{times} true\n"));
+        let checked = harness::run(&mut in_zone(&fleet, tz, &["cron", "--check", "crontab"]));
+        assert_eq!(checked.status.code(), Some(status), "{times} in {tz}");
+    }
+
+    let run = ["run", "--group", "often", "--cron", "*/5 * * * *", "--", "true"];
+    Process::capture(&mut in_zone(&fleet, "Europe/Berlin", &run)).prints("the next run is due");
+}
+
+#[test]
+fn cron_tz_gets_no_warning_if_it_was_advised_or_moves_no_time() {
+    let fleet = CronFixture::new();
+    for lines in ["CRON_TZ=UTC\n@daily", "CRON_TZ=Europe/Paris\n@daily", "CRON_TZ=Asia/Tokyo\n@hourly"] {
+        fleet.write("crontab", &format!("{lines} true\n"));
+        let checked = harness::run(&mut in_zone(&fleet, "Europe/Berlin", &["cron", "--check", "crontab"]));
+        assert_eq!(String::from_utf8_lossy(&checked.stderr), "", "{lines}");
+    }
+}
+
+#[test]
+fn a_line_that_enters_an_absolute_directory_needs_no_other() {
+    let fleet = CronFixture::new();
+    for (line, status) in [
+        ("cd /not/yet && true >log 2>&1 &", 0),
+        ("cd '/usr' ; true & true", 0),
+        ("cd /not/yet || exit; true", 0),
+        ("cd ~/bin && true", 0),
+        ("cd \"$APP\"/bin && true", 0),
+        ("cd bin && true", 2),
+        ("cd /not/yet; true", 2),
+        ("cd /not/yet && true || true", 2),
+        ("cd /usr && true & true", 2),
+        ("cd /usr && (true; true) & true", 2),
+        ("cd /usr >log && true", 2),
+        ("true; cd /usr && true", 2),
+    ] {
+        fleet.write("crontab", &format!("APP=/usr\n@daily {line}\n"));
+        let checked = harness::run(fleet.command(&["cron", "--check", "crontab"]).env("HOME", "/usr"));
+        assert_eq!(checked.status.code(), Some(status), "{line}");
+    }
+}
+
+#[test]
+fn as_under_cron_a_quoted_cr_is_part_of_the_command_and_logname_cannot_be_changed() {
+    let fleet = CronFixture::new();
+    fleet.write(
+        "crontab",
+        "LOGNAME=other\n# It's a comment\r@every 100ms echo \"$LOGNAME\r\" | tr '\r' '!'\n",
+    );
+    Process::capture(fleet.cron_command("first", &[]).env("LOGNAME", "shop")).prints(": shop!\n");
+}
+
+#[test]
+fn a_tilde_in_the_path_finds_a_program_only_under_bash() {
+    let fleet = CronFixture::new();
+    std::os::unix::fs::symlink("/bin/sh", fleet.dir.path().join("report")).expect("a writable directory");
+    let home = fleet.dir.path().parent().expect("it is not the root");
+    let name = fleet.dir.path().file_name().expect("it has a name").display();
+    let check = |shell: &str| {
+        fleet.write(
+            "crontab",
+            &format!("TASKRUNNER_DIRECTORY=/\nSHELL={shell}\nPATH=~/{name}:/bin\n@daily report\n"),
+        );
+        harness::run(fleet.command(&["cron", "--check", "crontab"]).env("HOME", home))
+    };
+
+    assert_eq!(check("/bin/bash").status.code(), Some(0));
+    let under_sh = check("/bin/sh");
+    assert_eq!(under_sh.status.code(), Some(3));
+    assert_has(&String::from_utf8_lossy(&under_sh.stderr), &["does not expand ~"]);
+}
+
+#[test]
 fn run_needs_a_zone_unless_the_machine_is_in_utc() {
     let fleet = CronFixture::new();
     let run = |group: &str, options: &[&str]| {
@@ -133,7 +220,6 @@ fn a_line_that_would_hide_a_failure_or_differ_from_every_cron_is_refused() {
         ("SHELL=/usr/bin/env\n@daily true; false hunter2 &", "remove it"),
         ("\n@daily cat%hunter2\\\\%b", "into a file"),
         ("\n@daily echo hunter2\\ \n", "put that space in quotes"),
-        ("\nLOGNAME=hunter2", "the same LOGNAME"),
         ("\n# taskrunner: timeout=5M\n@daily true", "write m for minutes"),
     ];
     if fs::exists("/bin/dash").expect("a readable directory") {
