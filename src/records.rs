@@ -39,7 +39,7 @@ pub(crate) use {
     outage::ParkingReason,
     parked::ShardOutages,
     roster::Roster,
-    run_text::are_agents,
+    run_text::are_idle,
     standby::standby_metrics,
     streak::FailedTerms,
 };

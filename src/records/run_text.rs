@@ -4,13 +4,14 @@ use std::time::Duration;
 
 use super::entries::{RunOutcome, RunRecord};
 
-/// Tools start these by themselves, and leave them idle for the next call.
-const AGENTS: [&str; 7] =
-    ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch"];
+/// Programs that do no work of a job. Tools start the agents by themselves, and leave them for the next call. A `sleep` remains
+/// when a script kills its loop. If anything were to follow it, its shell would be left too.
+const IDLE_PROGRAMS: [&str; 8] =
+    ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch", "sleep"];
 
 impl RunRecord {
     /// Follows the exit status in the detail. A colon and the names of the processes follow if they have failed the
-    /// run or are all agents, and always under `cron` without `--linger`.
+    /// run or are all idle, and always under `cron` without `--linger`.
     pub(crate) const LEFTOVERS: &str = "leftover processes were terminated";
     /// The detail of a run that an operator has stopped.
     pub(crate) const ABORTED: &str = "an operator aborted it";
@@ -47,13 +48,15 @@ impl RunRecord {
     }
 }
 
+/// Whether none of these processes does any work.
+///
 /// Takes a list such as `"gpg-agent" (pid 7), "sleep" (pid 8) and 2 more`, which further notes may follow.
-pub(crate) fn are_agents(names: &str) -> bool {
-    let is_agent = |process: &str| {
+pub(crate) fn are_idle(names: &str) -> bool {
+    let is_idle = |process: &str| {
         let name = process.strip_prefix('"').and_then(|rest| rest.split_once("\" (pid "));
-        name.is_some_and(|(name, pid)| AGENTS.contains(&name) && pid.ends_with(')'))
+        name.is_some_and(|(name, pid)| IDLE_PROGRAMS.contains(&name) && pid.ends_with(')'))
     };
-    names.split_once("; ").map_or(names, |(names, _)| names).split(", ").all(is_agent)
+    names.split_once("; ").map_or(names, |(names, _)| names).split(", ").all(is_idle)
 }
 
 /// What is left of a line that was redrawn with carriage returns or backspaces, as a progress bar is.

@@ -20,7 +20,7 @@ pub(crate) enum RunEnding {
     /// The command ended without being asked to.
     Exited(ExitStatus),
     /// The same, but processes that it left behind had to be stopped. That does not change its result: it has failed
-    /// anyway, they are known agents such as `gpg-agent`, or the user has set `--linger`.
+    /// anyway, they are idle like `gpg-agent` or `sleep`, or the user has set `--linger`.
     Lingered(ExitStatus),
     /// The command has exited with 0, but processes that it left behind had to be stopped. They may have been its work.
     WorkKilled,

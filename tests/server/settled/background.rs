@@ -15,13 +15,13 @@ const SHELLS: [&str; 2] = ["sh", "bash"];
 #[ignore = "slow"]
 fn a_line_that_unlocks_in_a_trap_works_on_every_run_although_its_helper_stays() {
     for shell in SHELLS {
-        let job = due(shell, "", LOCKING, "exec sleep 600");
+        let job = due(shell, "", LOCKING, "exec tail -f /dev/null");
         let machine = job.start("first", &NOTIFY);
         job.wait_for_runs(&[Succeeded]);
 
         job.control("run");
         job.fleet.wait_for_lines("out", 2);
-        machine.prints("terminating \"sleep\"");
+        machine.prints("terminating \"tail\"");
         assert!(job.fleet.read("notified").contains("leftover processes were terminated"), "{shell}");
     }
 }

@@ -17,7 +17,7 @@ use crate::cli::process::signals::Signals;
 use crate::cli::process::term::Term;
 use crate::election::Reason;
 use crate::jobs::planner::{CHILD_TERMINATED, RunEnding};
-use crate::records::are_agents;
+use crate::records::are_idle;
 
 /// A service manager that signals all processes may reach the command this much earlier than this process.
 const SIGNAL_SKEW: Duration = Duration::from_millis(100);
@@ -154,7 +154,7 @@ impl Observed {
             return RunEnding::Exited(status);
         }
 
-        let are_expendable = invocation.linger.is_some() || self.leftovers.as_deref().is_some_and(are_agents);
+        let are_expendable = invocation.linger.is_some() || self.leftovers.as_deref().is_some_and(are_idle);
         if status.success() && !are_expendable { RunEnding::WorkKilled } else { RunEnding::Lingered(status) }
     }
 

@@ -144,7 +144,8 @@ fn five_rejected_terms_are_a_warning_and_ten_are_critical() {
 #[cfg(target_os = "linux")]
 fn a_process_that_had_to_be_stopped_is_a_warning() {
     let redis = Redis::start();
-    let _cron = cron(&redis, "", &job_on_request("backup", "setsid sleep 600 & true")).spawn();
+    let job = job_on_request("backup", "tail -f /dev/null & true");
+    let _cron = cron(&redis, "", &format!("# taskrunner: timeout=4s\n{job}")).spawn();
     redis.shows("status --group example/backup", json!({"schedule": STRING}));
     redis.answers("job run --group example/backup", 0);
 

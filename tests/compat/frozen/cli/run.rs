@@ -167,7 +167,7 @@ fn captured_output_that_cannot_be_passed_on_fails_the_run() {
 fn leftover_processes_fail_the_run_unless_they_may_linger() {
     let redis = Redis::start();
     for (options, status) in [("", 70), ("--linger 100ms", 0)] {
-        redis.cli(format!("{RUN} {options}")).script("sleep 3600 & true").exits(status);
+        redis.cli(format!("{RUN} {options}")).script("tail -f /dev/null & true").exits(status);
     }
 }
 

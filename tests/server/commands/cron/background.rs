@@ -51,12 +51,11 @@ fn a_failure_before_the_final_ampersand_is_notified_once_without_waiting_for_oth
 #[ignore = "slow"]
 fn the_command_before_the_final_ampersand_succeeds_unless_it_has_to_be_stopped() {
     side_by_side(
-        [("true", Succeeded), ("exec sleep 600", Failed), ("exec setsid sleep 600", Failed)],
+        [("true", Succeeded), ("exec tail -f /dev/null", Failed), ("exec setsid sleep 600", Succeeded)],
         |(script, outcome)| {
             let job = detaching(script);
             let _machine = job.start("first", &NOTIFY);
-            // A daemon is stopped after 3 s, and any other process when the job is needed again.
-            job.wait_for_runs(&[if script.contains("setsid") { Failed } else { Succeeded }]);
+            job.wait_for_runs(&[Succeeded]);
             job.fleet.write("job.sh", "true");
             job.control("run");
             job.wait_for_runs(&[outcome, Succeeded]);
@@ -69,11 +68,16 @@ fn the_command_before_the_final_ampersand_succeeds_unless_it_has_to_be_stopped()
 #[ignore = "slow"]
 fn work_that_has_to_be_stopped_fails_the_run_which_is_neither_retried_nor_passed_on() {
     in_both_modes(|mode| {
-        let job =
-            JobFixture::new(mode, "retries=2 retry-delay=100ms", &format!("setsid sleep 600 & {LOG_DUE}"));
+        // In a crontab, the process could otherwise go on until the next run.
+        let options = if mode == Mode::Cron {
+            "retries=2 retry-delay=100ms timeout=4s"
+        } else {
+            "retries=2 retry-delay=100ms"
+        };
+        let job = JobFixture::new(mode, options, &format!("tail -f /dev/null & {LOG_DUE}"));
         let missed = job.miss(1);
         let _machine = job.start("first", &NOTIFY);
-        assert_has(&job.fleet.wait_for_lines("notified", 1)[0], &["failed: ", KILLED, "\"sleep\""]);
+        assert_has(&job.fleet.wait_for_lines("notified", 1)[0], &["failed: ", KILLED, "\"tail\""]);
 
         job.wait_until_idle();
         let run = job.wait_for_runs(&[Failed]).remove(0);
@@ -103,13 +107,8 @@ fn a_run_waits_for_its_background_processes_but_not_for_a_daemon() {
     let job = JobFixture::new(Mode::Cron, "", "setsid sleep 600 & (sleep 3.5; echo done > out) &");
     let _machine = job.lead(&[]);
     job.control("run");
-    job.wait_for_runs(&[Failed]);
+    wait_until(|| job.status().last_run.is_some_and(|run| run.detail.contains(KILLED)));
     assert_eq!(job.fleet.read("out"), "done\n");
-    assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\"", "--linger"]);
-    job.fleet.write("job.sh", "true");
-    job.control("run");
-    job.wait_for_runs(&[Failed, Succeeded]);
-    assert!(!problems(&job).contains("backup"));
 }
 
 #[test]
@@ -130,7 +129,7 @@ fn a_helper_that_outlasts_an_explicit_linger_is_no_problem() {
 #[test]
 #[ignore = "slow"]
 fn a_background_process_costs_no_due_time_even_if_it_ignores_sigterm() {
-    let script = format!("trap '' TERM; sleep 600 & {LOG_DUE}");
+    let script = format!("trap '' TERM; tail -f /dev/null & {LOG_DUE}");
     let mut interval = Duration::from_secs(1);
     eventually(BULK_CAP, || {
         let job = JobFixture::every(format!("{interval:?}").leak(), Mode::Cron, "missed=skip", &script);
@@ -139,7 +138,7 @@ fn a_background_process_costs_no_due_time_even_if_it_ignores_sigterm() {
         for runs in 1..=5 {
             job.fleet.wait_for_lines("out", runs);
             if job.logged().windows(3).any(|times| times[2] == times[0] + 2 * interval) {
-                assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\""]);
+                assert_has(&problems(&job), &["warning: Job shop/backup", "\"tail\""]);
                 return Ok(());
             }
         }
@@ -212,7 +211,7 @@ fn a_background_process_gives_way_to_a_requested_run_and_can_be_aborted() {
     job.control("run");
     job.wait_for_runs(&[Failed, Succeeded]);
     machine.prints("backup: terminating");
-    assert_has(&problems(&job), &["warning: Job shop/backup", "\"sleep\""]);
+    assert_has(&problems(&job), &["warning: Job shop/backup", "\"tail\""]);
     job.control("abort");
     job.wait_for_runs(&[Failed, Failed]);
     assert_eq!(job.fleet.runs(job.group)[1].detail, "an operator aborted it");
@@ -229,7 +228,7 @@ fn detaching(script: &str) -> JobFixture {
 
 /// Starts a machine, and waits until a run's shell has succeeded and left a process behind.
 fn lingering(options: &'static str) -> (JobFixture, Process) {
-    let job = JobFixture::new(Mode::Cron, options, &format!("sleep 600 & {LOG_DUE}"));
+    let job = JobFixture::new(Mode::Cron, options, &format!("tail -f /dev/null & {LOG_DUE}"));
     job.miss(1);
     // With a short ttl, a stall could end the lease, and so stop the process.
     let machine = job.start("first", &[]);

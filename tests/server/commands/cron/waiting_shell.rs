@@ -159,7 +159,7 @@ fn a_trap_finishes_although_the_check_comes_between_its_steps() {
             if daemon == "true" {
                 run.assert_succeeded();
             } else {
-                run.assert_failed_with(KILLED);
+                wait_until(|| run.job.status().last_run.is_some_and(|run| run.detail.contains(KILLED)));
             }
             assert!(!run.is_locked(), "{shell}: {daemon}");
         });

@@ -22,14 +22,14 @@ fn terminating_or_killing_a_leftover_process_is_reported() {
     assert_eq!((status, said.matches(&pid).count()), (4, 2), "{said}");
     assert!(said.contains("raise --linger") && said.contains("after the grace period"), "{said}");
     let detail = scene.status().last_run.expect("a record").detail;
-    assert_eq!(detail, "exit status 4; leftover processes were terminated");
+    assert!(detail.starts_with("exit status 4; leftover processes were terminated"), "{detail}");
 }
 
 #[test]
 #[ignore = "slow"]
 fn an_upload_that_has_to_be_stopped_fails_the_run_and_no_other_machine_repeats_it() {
     let scene = Scene::new();
-    let script = "echo began >> $OUT; sleep 600 &";
+    let script = "echo began >> $OUT; tail -f /dev/null &";
     let first = scene.start(&["--once-per", "1h"], script);
     scene.wait_for("began");
     let second = scene.start(&["--once-per", "1h"], script);
@@ -50,4 +50,14 @@ fn a_stop_while_leftover_processes_finish_interrupts_the_run() {
     run.signal(Signal::TERM);
     ends_with(run, 0, "which the command left running\n");
     assert_eq!(scene.last_outcome(), Some(RunOutcome::Interrupted));
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_sleep_of_a_killed_loop_fails_no_run_but_a_sleep_before_further_work_does() {
+    let start = "(sleep 600 & echo > $OUT; wait; echo upload) & until [ -s $OUT ]; do sleep 0.02; done";
+    side_by_side([("kill $!", 0), ("true", 70)], |(ending, status)| {
+        let scene = Scene::new();
+        ends_with(scene.start(&[], &format!("{start}; {ending}")), status, "\"sleep\"");
+    });
 }

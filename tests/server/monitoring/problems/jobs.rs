@@ -78,8 +78,8 @@ fn a_run_that_seems_to_hang_is_left_to_finish() {
 #[ignore = "slow"]
 fn leftover_processes_are_reported_until_a_run_leaves_none() {
     let shop = Shop::new();
-    shop.write("job.sh", "setsid sleep 60 &");
-    shop.write_crontab("crontab", "backup", &format!("{RARELY} sh job.sh"));
+    shop.write("job.sh", "tail -f /dev/null &");
+    shop.write_crontab("crontab", "backup", &format!("# taskrunner: timeout=4s\n{RARELY} sh job.sh"));
     let machine = shop.machine("db-1", "crontab", "backup");
     shop.run_job("backup");
     shop.reports("leftover_processes", &["on db-1", "had to be stopped"]);

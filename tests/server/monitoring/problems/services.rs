@@ -85,7 +85,8 @@ fn a_service_that_daemonizes_is_reported_but_a_short_loop_with_an_agent_is_not()
     let agent = polls.server.dir().join("ssh-agent");
     std::fs::copy("/bin/sleep", &agent).expect("it is copied");
     let poll = format!("{} 600 & sleep 0.1", agent.display());
-    let _machines = [daemon.service("web-1", &flags, "sleep 600 &"), polls.service("web-1", &flags, &poll)];
+    let _machines =
+        [daemon.service("web-1", &flags, "tail -f /dev/null &"), polls.service("web-1", &flags, &poll)];
 
     daemon.reports("failing", &["does not stay up", "keep that in the foreground"]);
     wait_until(|| polls.service_runs().len() > 6);
