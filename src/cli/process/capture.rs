@@ -18,6 +18,7 @@ use self::line_buffer::LineBuffer;
 pub(super) use self::line_buffer::READER_LIMIT;
 use self::passage::{Passage, WatchedPipe};
 use self::tail::{KeptPipe, Stream, Tail};
+use super::invocation::Invocation;
 use super::signals::{STOP_SIGNALS, Signals};
 use crate::base::text::counted;
 use crate::base::{Instant, locked, named_thread};
@@ -57,15 +58,27 @@ pub(crate) struct Capture {
     ended: Receiver<()>,
 }
 
+/// Measures how long a run's lines have waited for room in the shared buffer.
+#[derive(Default)]
+pub(crate) struct LogWaits(Vec<Arc<Passage>>);
+
+impl LogWaits {
+    pub(crate) fn total(&self) -> Duration {
+        self.0.iter().map(|passage| passage.waited()).sum()
+    }
+}
+
 impl Capture {
     /// Replaces the command's standard output and error with pipes. With a prefix, whole lines are passed on through a
     /// buffer that all jobs share. Without one, the bytes are passed on as they come.
-    pub(crate) fn start(command: &mut Command, prefix: &str, is_stdout_data: bool) -> io::Result<Self> {
+    pub(crate) fn start(command: &mut Command, prefix: &str, invocation: &Invocation) -> io::Result<Self> {
+        // The waits do not count towards the timeout, so they need a limit of their own.
+        let max_wait = invocation.timeout.map(|timeout| timeout.max(READER_LIMIT));
         let tail = Arc::<Mutex<Tail>>::default();
         let dropped_lines = Arc::<AtomicUsize>::default();
         let (running, ended) = bounded(0);
-        let stdout = Arc::new(Passage::new(is_stdout_data));
-        let stderr = Arc::new(Passage::new(false));
+        let stdout = Arc::new(Passage::new(invocation.is_stdout_data, max_wait));
+        let stderr = Arc::new(Passage::new(false, max_wait));
 
         let pipe_to =
             |stream, target: BorrowedFd<'_>, buffer: &'static LineBuffer, passage: &Arc<Passage>| {
@@ -98,6 +111,10 @@ impl Capture {
         command.stdout(pipe_to(Stream::Stdout, io::stdout().as_fd(), &STDOUT, &stdout)?);
         command.stderr(pipe_to(Stream::Stderr, io::stderr().as_fd(), &STDERR, &stderr)?);
         Ok(Self { tail, dropped_lines, stdout, stderr, is_buffered: !prefix.is_empty(), ended })
+    }
+
+    pub(crate) fn log_waits(&self) -> LogWaits {
+        LogWaits(vec![Arc::clone(&self.stdout), Arc::clone(&self.stderr)])
     }
 
     /// Waits a few seconds for the rest of the output. Call it when the command has ended.

@@ -86,7 +86,8 @@ impl Supervisor<'_> {
             Ok(link) => link,
             Err(error) => return self.kill_leftovers(keeper, term, None).and(Err(error)),
         };
-        let mut relay = Relay::new(self, term, keeper, &link, deadline);
+        let log_waits = capture.as_ref().map(Capture::log_waits).unwrap_or_default();
+        let mut relay = Relay::new(self, term, keeper, &link, deadline, log_waits);
         relay.run();
         self.kill_leftovers(keeper, term, relay.observed.report)?;
 
@@ -195,7 +196,7 @@ impl Supervisor<'_> {
             .process_group(0);
 
         let capture = match &invocation.output_prefix {
-            Some(prefix) => Some(Capture::start(&mut keeper, prefix, invocation.is_stdout_data)?),
+            Some(prefix) => Some(Capture::start(&mut keeper, prefix, invocation)?),
             None => None,
         };
         Ok((self.reaper.spawn(&mut keeper)?, capture))

@@ -1,7 +1,7 @@
 //! Buffers the lines of a crontab's jobs, so that a slow reader loses none and holds up only the jobs that print much.
 //!
 //! A reader that takes nothing for [`READER_LIMIT`] holds up no job. Lines that find no room are dropped only then, or if
-//! their run has been stopped.
+//! their run has been stopped, or has used up its time for waiting.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -78,8 +78,11 @@ impl LineBuffer {
         let mut state = self.wait(|state| {
             // The second quarter is for what a command leaves in its pipe, so that its result seldom waits.
             let loud_limit = if source.has_command_ended() { MAX_BYTES / 2 } else { MAX_BYTES / 4 };
-            state.hangs_at().filter(|_| !state.has_room(job, loud_limit) && !source.has_run_ended())
+            let hangs_at =
+                state.hangs_at().filter(|_| !state.has_room(job, loud_limit) && !source.has_run_ended())?;
+            Some(hangs_at.min(source.begin_wait()))
         });
+        source.end_wait();
 
         let has_room = state.has_room(job, MAX_BYTES / 2);
         if has_room {
@@ -189,5 +192,14 @@ mod tests {
         // Each line takes a quarter of the buffer, and one job gets half.
         assert_eq!(["a", "a", "b", "c", "d"].map(push), [true, false, true, true, false]);
         assert!(!buffer.is_draining());
+    }
+
+    #[test]
+    fn a_run_that_has_used_up_its_time_for_waiting_drops_what_has_no_room() {
+        let buffer = LineBuffer::new("a pipe");
+        let source = Arc::new(Passage::new(false, Some(Duration::from_millis(1))));
+        let pushed = [(); 3].map(|()| buffer.push(vec![0; MAX_BYTES / 4], &"a".into(), &source));
+        assert_eq!(pushed, [true, true, false]);
+        assert!(buffer.is_draining(), "the reader does not count as hanging yet");
     }
 }

@@ -2,13 +2,15 @@
 
 use std::fs::File;
 use std::io::{self, Read, Write};
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::{Errno, ioctl_fionread};
 
 use super::tail::KeptPipe;
+use crate::base::{Instant, locked};
 use crate::cli::output::report;
 
 const PIECE_BYTES: usize = 8 << 10;
@@ -23,6 +25,16 @@ pub(super) struct Passage {
     has_run_ended: AtomicBool,
     /// Why some of it was lost. [`copy`](Self::copy) writes nothing after that, since a gap is harder to notice than a missing end.
     loss: OnceLock<String>,
+    /// How long its lines may wait for room in the shared buffer, in all.
+    max_wait: Option<Duration>,
+    waits: Mutex<Waits>,
+}
+
+#[derive(Default)]
+struct Waits {
+    ended: Duration,
+    /// When the present one began.
+    since: Option<Instant>,
 }
 
 /// A pipe whose bytes count as pending until a read finds it empty.
@@ -41,8 +53,28 @@ impl Read for WatchedPipe<'_> {
 }
 
 impl Passage {
-    pub(super) fn new(is_data: bool) -> Self {
-        Self { is_data, ..Self::default() }
+    pub(super) fn new(is_data: bool, max_wait: Option<Duration>) -> Self {
+        Self { is_data, max_wait, ..Self::default() }
+    }
+
+    /// Notes that a line is waiting for room. Returns when it has to give up.
+    pub(super) fn begin_wait(&self) -> Instant {
+        let mut waits = locked(&self.waits);
+        let left = self.max_wait.map_or(Duration::MAX, |max| max.saturating_sub(waits.ended));
+        *waits.since.get_or_insert_with(Instant::now) + left
+    }
+
+    pub(super) fn end_wait(&self) {
+        let mut waits = locked(&self.waits);
+        if let Some(since) = waits.since.take() {
+            waits.ended += since.elapsed();
+        }
+    }
+
+    /// How long its lines have waited for room so far.
+    pub(super) fn waited(&self) -> Duration {
+        let waits = locked(&self.waits);
+        waits.ended + waits.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     /// Returns at the end of the stream. It keeps reading after a loss, so that the command is not disturbed.

@@ -12,6 +12,7 @@ use super::{KEEPER_ALLOWANCE, OnDemotion, Supervisor};
 use crate::base::Instant;
 use crate::cli::output::announce;
 use crate::cli::process::background::BackgroundLimit;
+use crate::cli::process::capture::LogWaits;
 use crate::cli::process::detached::SHORTEST_TRAP_TIME;
 use crate::cli::process::link::KeeperLink;
 use crate::cli::process::protocol::Order;
@@ -33,8 +34,8 @@ pub(super) struct Relay<'a> {
     link: &'a KeeperLink,
     /// The lease's deadline, as the keeper knows it.
     keeper_deadline: Instant,
-    /// When `--timeout` runs out, or `Instant::NEVER`.
-    timeout_at: Instant,
+    started_at: Instant,
+    log_waits: LogWaits,
     /// When `--finish` runs out, or `Instant::NEVER` before a SIGTERM.
     finish_by: Instant,
     /// When to give up on the keeper. Set once the command has been asked to stop.
@@ -51,6 +52,7 @@ impl<'a> Relay<'a> {
         keeper: Pid,
         link: &'a KeeperLink,
         keeper_deadline: Instant,
+        log_waits: LogWaits,
     ) -> Self {
         Self {
             supervisor,
@@ -58,7 +60,8 @@ impl<'a> Relay<'a> {
             keeper,
             link,
             keeper_deadline,
-            timeout_at: Instant::now() + supervisor.invocation.timeout.unwrap_or(Duration::MAX),
+            started_at: Instant::now(),
+            log_waits,
             finish_by: Instant::NEVER,
             kill_at: None,
             trap_deadline: None,
@@ -185,13 +188,18 @@ impl<'a> Relay<'a> {
         pause.max(LEASE_CHECK)
     }
 
+    /// When `--timeout` runs out, or `Instant::NEVER`. A log must not fail a job, so waiting for its reader does not count.
+    fn timeout_at(&self) -> Instant {
+        self.started_at + self.log_waits.total() + self.supervisor.invocation.timeout.unwrap_or(Duration::MAX)
+    }
+
     /// When the next of the run's time limits needs a check.
     fn next_limit(&self) -> Instant {
         if let Some(kill_at) = self.kill_at {
             return kill_at;
         }
 
-        let next = self.timeout_at.min(self.finish_by);
+        let next = self.timeout_at().min(self.finish_by);
         match self.background_limit() {
             // A reload or a requested run can move that limit, so it is read again regularly.
             Some(limit) => next.min(limit.stop_at).min(Instant::now() + CHECK_INTERVAL),
@@ -252,13 +260,13 @@ impl<'a> Relay<'a> {
 
     /// Stops the command once `--timeout` or `--finish` has run out.
     fn enforce_time_limits(&mut self) {
-        if self.kill_at.is_some() || Instant::now() < self.timeout_at.min(self.finish_by) {
+        if self.kill_at.is_some() || Instant::now() < self.timeout_at().min(self.finish_by) {
             return;
         }
 
         self.stop(Order::Stop);
         match self.supervisor.invocation.timeout {
-            Some(timeout) if self.timeout_at <= self.finish_by => {
+            Some(timeout) if self.timeout_at() <= self.finish_by => {
                 self.observed.stopped_as = Some(RunEnding::TimedOut(timeout));
             }
             // `--finish` has run out first, so the run counts as interrupted by the SIGTERM.

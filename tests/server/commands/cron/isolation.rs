@@ -36,6 +36,22 @@ fn a_reader_that_stalls_loses_no_line_and_the_other_jobs_go_on() {
 
 #[test]
 #[ignore = "slow"]
+fn waiting_for_the_reader_of_the_log_does_not_count_towards_the_timeout() {
+    // 20 MB are more than a job may leave in the buffer.
+    let job = JobFixture::new(Mode::Cron, "timeout=4s", "echo > began; seq -f %010000g 2000");
+    job.miss(1);
+    let (mut reader, writer) = std::io::pipe().expect("a pipe");
+    let _machine = Process::capture_through(&mut job.command("first", &[]), writer.into());
+    job.fleet.wait_for_lines("began", 1);
+
+    // The reader is away for longer than the timeout.
+    thread::sleep(Duration::from_secs(5));
+    thread::spawn(move || std::io::copy(&mut reader, &mut std::io::sink()));
+    job.wait_for_runs(&[Succeeded]);
+}
+
+#[test]
+#[ignore = "slow"]
 fn the_runs_of_a_frequent_job_share_its_room_in_the_buffer() {
     // Each run prints less than a megabyte, and the second script's output even fits into its pipe.
     let scripts_and_runs = [("seq 70000", 3), ("yes '' | head -n 55000", 6)];
