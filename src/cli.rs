@@ -22,8 +22,8 @@ mod dashboard;
 mod http;
 mod output;
 mod process;
-mod release_link;
 mod search;
+mod start_directory;
 mod text;
 
 use std::ffi::OsString;

@@ -33,6 +33,7 @@ use super::args::CronOptions;
 use super::http::BoundAddress;
 use super::output::{CliError, allow_full_log, announce, io_error, report, thread_refused};
 use super::process::{EarlyExit, Reaper, STOP_SIGNALS, Signals, flush_output};
+use super::start_directory;
 use crate::base::text::counted;
 use crate::base::{Instant, named_thread};
 use crate::election::model::names::refuse_controls;
@@ -57,6 +58,7 @@ pub(crate) fn run(options: &CronOptions) -> Result<ExitCode, CliError> {
     match &options.group {
         Some(group) if !options.check => {
             allow_full_log();
+            start_directory::remember(Some(&options.file));
             let signal = serve(options, group, reaper)?;
             Ok(EarlyExit::Signal(signal).exit())
         }

@@ -20,7 +20,7 @@ use crate::cli::output::{allow_full_log, io_error, is_full_log, report};
 use crate::cli::process::{
     EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, exit_after, flush_output, is_program,
 };
-use crate::cli::release_link::WorkingDirectory;
+use crate::cli::start_directory;
 use crate::jobs::RunLog;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::planner::{Definition, RunEnding, Timetable};
@@ -31,6 +31,8 @@ pub(crate) fn run(options: &RunOptions) -> ExitCode {
 
 /// Returns how the last run ended.
 fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
+    start_directory::remember(None);
+
     // Every option is checked before Redis is contacted.
     let store = options.target.store()?;
     let group = options.target.group.as_str();
@@ -45,11 +47,8 @@ fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
     let log = RunLog::open(&store, group)?;
     let executor = Executor::new(&invocation, options.notify.as_deref(), &reaper, &signals, log);
     let log_for_metrics = RunLog::open(&store, group)?;
-    // Cron enters the link again for each run, and would mail the warning.
     let may_give_up = options.tries_once() || options.try_for.is_some();
     let is_single_run = options.once_per.is_some() || may_give_up && !options.restart;
-    let _watch =
-        (!is_single_run).then(|| WorkingDirectory::find().watch("restart taskrunner to use the new one"));
     if !is_single_run {
         allow_full_log();
     }

@@ -27,6 +27,7 @@ use crate::cli::args::schedule::zone_warning;
 use crate::cli::args::values::{duration, retries, retry_delay, timeout};
 use crate::cli::output::{CliError, report, usage};
 use crate::cli::process::{is_program, short_digest};
+use crate::cli::start_directory;
 use crate::cli::text::as_utf8;
 use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule};
@@ -269,7 +270,8 @@ impl Crontab {
 
 pub(super) fn read_file(file: &Path) -> Result<Vec<u8>, String> {
     let (path, mut bytes) = (file.display(), Vec::new());
-    let read = File::open(file).and_then(|file| as_utf8(file).take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    let read = File::open(start_directory::resolve(file))
+        .and_then(|file| as_utf8(file).take(MAX_BYTES + 1).read_to_end(&mut bytes));
     if read.map_err(|error| format!("cannot read {path}: {error}"))? as u64 > MAX_BYTES {
         return Err(format!("{path} is larger than {} MiB, so it is not a crontab", MAX_BYTES >> 20));
     }
@@ -345,7 +347,7 @@ impl Parser<'_> {
             // Cron does not let a crontab change it.
             "LOGNAME" if value != self.setting.login => return Ok(()),
             _ if value.is_empty() => {}
-            "HOME" | DIRECTORY if !Path::new(value).is_dir() => {
+            "HOME" | DIRECTORY if !start_directory::resolve(value).is_dir() => {
                 warn(&format!("{name} is not a directory on this machine, so the jobs below will fail"));
                 self.crontab.will_fail = true;
             }

@@ -13,7 +13,7 @@ use crate::cli::args::CronOptions;
 use crate::cli::args::local_zone::LocalZone;
 use crate::cli::output::{CliError, report, usage};
 use crate::cli::process::{Reaper, is_program};
-use crate::cli::release_link::is_working_directory;
+use crate::cli::start_directory::is_working_directory;
 
 /// Prints every reason to refuse the file, except the last, which is the error.
 ///

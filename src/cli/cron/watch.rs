@@ -10,6 +10,7 @@ use crossbeam_channel::{Receiver, RecvTimeoutError};
 
 use super::crontab::read_file;
 use crate::cli::output::report;
+use crate::cli::start_directory::resolve;
 
 /// A file counts as saved once two checks in a row find the same text.
 const CHECK_EVERY: Duration = Duration::from_secs(3);
@@ -34,7 +35,7 @@ pub(super) struct FileWatch {
 
 impl Version {
     pub(super) fn read(path: &Path) -> Self {
-        let changed_at = changed_at(path);
+        let changed_at = changed_at(&resolve(path));
         Self { text: read_file(path), changed_at }
     }
 
@@ -55,7 +56,7 @@ impl Version {
 
 impl FileWatch {
     pub(super) fn new(path: PathBuf, known: Version) -> Self {
-        Self { target: path.canonicalize().ok(), path, known }
+        Self { target: target(&path), path, known }
     }
 
     /// Waits until the file has changed, and then stopped changing. `None` once `cancelled` is disconnected.
@@ -64,7 +65,7 @@ impl FileWatch {
         let mut has_reported_link = false;
         while cancelled.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
             // A pipe can be read only once.
-            if self.path.exists() && !self.path.is_file() {
+            if resolve(&self.path).metadata().is_ok_and(|found| !found.is_file()) {
                 continue;
             }
             let version = Version::read(&self.path);
@@ -88,9 +89,13 @@ impl FileWatch {
     }
 
     fn is_link_moved(&self) -> bool {
-        let targets = self.target.as_ref().zip(self.path.canonicalize().ok());
+        let targets = self.target.as_ref().zip(target(&self.path));
         targets.is_some_and(|(first, now)| *first != now)
     }
+}
+
+fn target(path: &Path) -> Option<PathBuf> {
+    resolve(path).canonicalize().ok()
 }
 
 /// When the file was modified, or a link on its path was switched.

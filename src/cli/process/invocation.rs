@@ -5,7 +5,6 @@ use std::ffi::{OsStr, OsString};
 use std::io::{self, Seek, SeekFrom, Write};
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -14,6 +13,7 @@ use sha1::{Digest, Sha1};
 use super::background::Background;
 use crate::base::text::rfc3339;
 use crate::base::{Instant, named_thread};
+use crate::cli::start_directory;
 
 #[derive(Clone)]
 pub(crate) struct Invocation {
@@ -94,8 +94,9 @@ pub(crate) fn is_program(name: &OsStr, path: Option<&OsStr>) -> bool {
     let path =
         path.map(OsStr::to_owned).or_else(|| env::var_os("PATH")).unwrap_or_else(|| "/bin:/usr/bin".into());
     // `which` would expand a leading `~`, which only bash does.
-    let path = env::join_paths(env::split_paths(&path).map(|directory| Path::new(".").join(directory)));
-    which::which_in(name, path.ok(), ".").is_ok()
+    let start = start_directory::resolve(".");
+    let path = env::join_paths(env::split_paths(&path).map(|directory| start.join(directory)));
+    which::which_in(name, path.ok(), start).is_ok()
 }
 
 /// This process' standard input, as each run of a command should find it.

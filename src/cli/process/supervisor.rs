@@ -27,6 +27,7 @@ use super::signals::Signals;
 use super::term::Term;
 use crate::base::{Instant, locked};
 use crate::cli::output::{report, report_repeated};
+use crate::cli::start_directory;
 use crate::jobs::planner::RunEnding;
 use crate::records::RunOutcome;
 
@@ -164,6 +165,9 @@ impl Supervisor<'_> {
         let invocation = self.invocation;
         let mut keeper = Command::new(own_program()?);
         secret_arguments::withhold_from(&mut keeper);
+        if let Some(directory) = start_directory::moved() {
+            keeper.env("PWD", &directory).current_dir(directory);
+        }
 
         for (name, value) in &invocation.env {
             match value {

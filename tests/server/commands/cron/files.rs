@@ -78,7 +78,7 @@ fn a_reload_follows_the_link_in_which_cron_was_started() {
         deploy("broken", "61 * * * *");
         machine.signal(Signal::HUP);
         machine.prints("not reloaded");
-        let runs = || machine.stdout().matches("old in old").count();
+        let runs = || machine.stdout().matches("old in broken").count();
         let before = runs();
         wait_until(|| runs() >= before + 3);
 
@@ -86,30 +86,6 @@ fn a_reload_follows_the_link_in_which_cron_was_started() {
         machine.signal(Signal::HUP);
         machine.prints("new in new");
     }
-}
-
-#[test]
-#[ignore = "slow"]
-fn a_reload_of_a_crontab_from_elsewhere_keeps_the_directory_and_says_so() {
-    let fleet = CronFixture::new();
-    let current = fleet.dir.path().join("current");
-    for release in ["old", "new"] {
-        fs::create_dir(fleet.dir.path().join(release)).expect("a writable directory");
-        fleet.write(&format!("{release}/name"), release);
-    }
-    std::os::unix::fs::symlink("old", &current).expect("a writable directory");
-    fleet.write("crontab", "@every 100ms echo first in $(cat name)\n");
-    let mut command = fleet.command(&["cron", "--group", "shop", "--wait", "100ms"]);
-    command.env("PWD", &current).arg(fleet.dir.path().join("crontab"));
-    let machine = Process::capture(command.current_dir(&current));
-    machine.prints("first in old");
-
-    fs::remove_file(&current).expect("a writable directory");
-    std::os::unix::fs::symlink("new", &current).expect("a writable directory");
-    fleet.write("crontab", "@every 100ms echo second in $(cat name)\n");
-    machine.signal(Signal::HUP);
-    machine.prints("jobs stay in the old one");
-    machine.prints("second in old");
 }
 
 #[test]
