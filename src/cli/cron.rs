@@ -28,7 +28,7 @@ use signal_hook::consts::{SIGHUP, SIGTERM};
 use self::file::CrontabFile;
 use self::job_table::JobTable;
 use self::job_thread::JobEvent;
-use self::watch::Version;
+use self::watch::{Saved, Version};
 use super::args::CronOptions;
 use super::http::BoundAddress;
 use super::output::{CliError, allow_full_log, announce, io_error, report, thread_refused};
@@ -134,8 +134,12 @@ fn run_until_stopped(jobs: &mut JobTable<'_>, wakeups: &Wakeups, mut file: Cront
             _ => {}
         }
         // The pause ends with the next poll at the latest.
-        if let Some(saved) = file.take_saved() {
-            reload(&mut file, Some(saved), jobs);
+        match file.take_saved() {
+            Some(Saved::Ready(version)) => reload(&mut file, Some(version), jobs),
+            Some(Saved::Waiting(failure)) => {
+                refuse(&format!("{failure}; the file is loaded once that is fixed, or after SIGHUP"), jobs);
+            }
+            None => {}
         }
     }
 }
@@ -147,13 +151,15 @@ fn reload(file: &mut CrontabFile<'_>, saved: Option<Version>, jobs: &mut JobTabl
             jobs.load(crontab, LoadCause::Reload);
             announce(&format!("reloaded; scheduling {}", counted(job_count, "job")));
         }
-        Err(CliError::Usage(error) | CliError::Runtime(error)) => {
-            report(&format!("not reloaded, so the old jobs go on: {error}"));
-            jobs.record_refusal(&error);
-        }
+        Err(CliError::Usage(error) | CliError::Runtime(error)) => refuse(&error, jobs),
         // This error has no message left to report.
         Err(CliError::Status(_)) => {}
     }
+}
+
+fn refuse(error: &str, jobs: &mut JobTable<'_>) {
+    report(&format!("not reloaded, so the old jobs go on: {error}"));
+    jobs.record_refusal(error);
 }
 
 /// Ends the runs and releases the leases. SIGTERM lets the runs finish, and any other or further signal interrupts them.

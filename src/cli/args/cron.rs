@@ -120,7 +120,8 @@ For `status`, `history` and `job`, that job's group is shop/backup.";
 
 pub(super) const NOTES: &str = "\
 A saved file is read again within seconds, and at once after SIGHUP. If it has
-an error, the old jobs go on.
+an error, the old jobs go on. Without SIGHUP, they also do for as long as a new
+or edited job would fail --check.
 SIGTERM hands the idle jobs over, and lets the running ones finish. SIGINT or a
 second signal stops them, and another machine repeats those runs.
 

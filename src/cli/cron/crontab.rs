@@ -157,13 +157,10 @@ impl Crontab {
     /// Parses the file, and prints the warnings that need no shell.
     pub(super) fn load(bytes: &[u8], options: &CronOptions) -> Result<Self, CliError> {
         let path = options.file.display();
-        let (users, zone) =
-            (fs::read_to_string("/etc/passwd").unwrap_or_default(), options.zone.as_deref().unwrap_or("UTC"));
+        let zone = options.zone.as_deref().unwrap_or("UTC");
         check_zone(zone).map_err(|error| usage(format!("--zone: {error}")))?;
-        let login = env::var("LOGNAME").unwrap_or_default();
-        let setting = Setting { zone, notifies: options.notify.is_some(), users: &users, login: &login };
-        let crontab =
-            Self::parse(bytes, &setting).map_err(|(line, error)| usage(format!("{path}:{line}: {error}")))?;
+        let crontab = Self::parse_here(bytes, zone, options.notify.is_some())
+            .map_err(|(line, error)| usage(format!("{path}:{line}: {error}")))?;
         crontab.warnings.iter().for_each(|(line, warning)| report(&format!("{path}:{line}: {warning}")));
         // The advice for a missing zone leads to UTC or to a machine's zone, so neither UTC nor a running machine gets this.
         let local_zone = LocalZone::find();
@@ -185,6 +182,17 @@ impl Crontab {
             ));
         }
         Ok(crontab)
+    }
+
+    /// The jobs of a valid file, without any warning.
+    pub(super) fn jobs_in(bytes: &[u8]) -> Option<Vec<CronJob>> {
+        Some(Self::parse_here(bytes, "UTC", false).ok()?.jobs)
+    }
+
+    fn parse_here(bytes: &[u8], zone: &str, notifies: bool) -> Result<Self, (usize, String)> {
+        let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+        let login = env::var("LOGNAME").unwrap_or_default();
+        Self::parse(bytes, &Setting { zone, notifies, users: &users, login: &login })
     }
 
     pub(super) fn names(&self) -> impl Iterator<Item = &str> {

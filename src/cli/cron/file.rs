@@ -6,9 +6,9 @@ use std::time::Duration;
 use crossbeam_channel::{Receiver, Sender, bounded, never};
 
 use super::crontab::{CronJob, Crontab};
-use super::lint::report_warnings;
+use super::lint::{LoadedJobs, report_warnings};
 use super::refusals;
-use super::watch::{FileWatch, Version};
+use super::watch::{FileWatch, Saved, Version};
 use crate::base::named_thread;
 use crate::cli::args::CronOptions;
 use crate::cli::output::{CliError, report, usage};
@@ -23,7 +23,8 @@ pub(super) struct CrontabFile<'a> {
     /// Dropping it ends the thread that watches the file.
     watching: Option<Sender<()>>,
     /// That thread sends the file once it has been saved.
-    saved: Receiver<Version>,
+    saved: Receiver<Saved>,
+    loaded: Arc<LoadedJobs>,
     /// Why a job must name its directory, if it must.
     missing_directory: Option<String>,
 }
@@ -35,6 +36,7 @@ impl<'a> CrontabFile<'a> {
             reaper,
             watching: None,
             saved: never(),
+            loaded: Arc::default(),
             missing_directory: refusals::missing_directory(),
         }
     }
@@ -45,7 +47,7 @@ impl<'a> CrontabFile<'a> {
     }
 
     /// The file, if it has been saved since the last load.
-    pub(super) fn take_saved(&self) -> Option<Version> {
+    pub(super) fn take_saved(&self) -> Option<Saved> {
         self.saved.try_recv().ok()
     }
 
@@ -63,6 +65,9 @@ impl<'a> CrontabFile<'a> {
                 "{} lacks its last newline, so a running machine loads it only after SIGHUP; add one",
                 path.display()
             ));
+        }
+        if crontab.is_ok() {
+            self.loaded = Arc::new(LoadedJobs::new(&jobs));
         }
         let changed_at = version.changed_at;
         let linted = self.lint_and_watch(jobs, version);
@@ -91,13 +96,19 @@ impl<'a> CrontabFile<'a> {
         let (path, notify, reaper) =
             (self.options.file.clone(), self.options.notify.clone(), Arc::clone(&self.reaper));
         let watch = FileWatch::new(path.clone(), version);
+        let loaded = Arc::clone(&self.loaded);
         let follow = move || {
             // The main thread may have timed out, or have loaded the file again.
             linting.send(report_warnings(&path, &jobs, notify.as_deref(), &reaper)).ok();
             drop(jobs);
-            if let Some(version) = watch.next_version(&cancelled) {
-                saving.send(version).ok();
-            }
+
+            let check = |text: &[u8]| {
+                // The main thread reports an invalid file.
+                let failure =
+                    Crontab::jobs_in(text).and_then(|jobs| loaded.first_new_failure(&jobs, &reaper));
+                failure.map_or(Ok(()), |(line, why)| Err(format!("{}:{line}: {why}", path.display())))
+            };
+            watch.follow(check, &saving, &cancelled);
         };
         if let Err(error) = named_thread("tr-file").spawn(follow) {
             report(&format!("the file is not checked or watched: cannot start a thread: {error}"));

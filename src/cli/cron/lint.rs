@@ -1,7 +1,7 @@
 //! Warns about a command that will not do what it seems to. No warning quotes it, since it can hold passwords.
 
-use std::cell::Cell;
-use std::collections::BTreeSet;
+use std::cell::{Cell, OnceCell};
+use std::collections::{BTreeSet, HashSet};
 use std::io;
 use std::path::Path;
 
@@ -9,7 +9,8 @@ use super::crontab::{CronJob, options_in};
 use super::shell::{ShellProbe, is_known_shell};
 use super::syntax::{split_comment, without_comment};
 use crate::cli::output::report;
-use crate::cli::process::{Reaper, is_program};
+use crate::cli::process::{Reaper, command_digest, is_program};
+use crate::cli::start_directory;
 
 /// Other words are checked only at the start of a line, since its first command may change the `PATH`.
 const BASH_WORDS: [&str; 7] = ["[[", "declare", "disown", "let", "pushd", "shopt", "source"];
@@ -39,6 +40,47 @@ pub(super) fn report_warnings(path: &Path, jobs: &[CronJob], notify: Option<&str
         ));
     }
     will_fail.get()
+}
+
+/// The jobs that a machine has loaded. If one of them cannot run there, refusing a later file would not help it.
+#[derive(Default)]
+pub(super) struct LoadedJobs(HashSet<String>);
+
+impl LoadedJobs {
+    pub(super) fn new(jobs: &[CronJob]) -> Self {
+        Self(jobs.iter().map(Self::key).collect())
+    }
+
+    /// The line of the first new or edited job whose runs will fail, and why. A shell that does not answer fails none.
+    pub(super) fn first_new_failure(&self, jobs: &[CronJob], reaper: &Reaper) -> Option<(usize, String)> {
+        let mut probe = ShellProbe::start(reaper).ok()?;
+        for job in jobs.iter().filter(|job| !self.0.contains(&Self::key(job))) {
+            let has_directory =
+                job.directory().is_none_or(|(_, path)| start_directory::resolve(path).is_dir());
+            if !has_directory || !is_program(job.shell().as_ref(), None) {
+                return Some((
+                    job.line,
+                    "the job's directory or SHELL is missing, so its runs will fail".to_owned(),
+                ));
+            }
+
+            let failure = OnceCell::new();
+            let note = |warning: &str| {
+                failure.get_or_init(|| warning.to_owned());
+            };
+            check_with_shell(job, &mut probe, note).ok()?;
+            if let Some(failure) = failure.into_inner() {
+                return Some((job.line, failure));
+            }
+        }
+        None
+    }
+
+    /// Stands for all that the check looks at.
+    fn key(job: &CronJob) -> String {
+        let directory = job.directory().map_or("", |(_, path)| path);
+        command_digest(&[&job.command, job.shell(), &job.search_path().unwrap_or_default(), directory])
+    }
 }
 
 /// The command runs under `/bin/sh` in this process' directory, with the `PATH` of the job that it reports on.

@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 
 use super::crontab::read_file;
 use crate::cli::output::report;
@@ -30,7 +30,15 @@ pub(super) struct FileWatch {
     path: PathBuf,
     /// Where the path led at first.
     target: Option<PathBuf>,
-    known: Version,
+    /// The version that was last loaded or refused, unless a later one is waiting for its check to pass.
+    known: Option<Version>,
+}
+
+/// What has become of a file that was saved.
+pub(super) enum Saved {
+    Ready(Version),
+    /// Why a job would fail. The file is checked again until it passes.
+    Waiting(String),
 }
 
 impl Version {
@@ -56,11 +64,18 @@ impl Version {
 
 impl FileWatch {
     pub(super) fn new(path: PathBuf, known: Version) -> Self {
-        Self { target: target(&path), path, known }
+        Self { target: target(&path), path, known: Some(known) }
     }
 
-    /// Waits until the file has changed, and then stopped changing. `None` once `cancelled` is disconnected.
-    pub(super) fn next_version(&self, cancelled: &Receiver<()>) -> Option<Version> {
+    /// Sends the file once it has changed, has stopped changing, and passes the `check`. Returns then, or once `cancelled` is
+    /// disconnected.
+    pub(super) fn follow(
+        mut self,
+        check: impl Fn(&[u8]) -> Result<(), String>,
+        saved: &Sender<Saved>,
+        cancelled: &Receiver<()>,
+    ) {
+        let mut reported_failure = None;
         let mut previous = None;
         let mut has_reported_link = false;
         while cancelled.recv_timeout(CHECK_EVERY) == Err(RecvTimeoutError::Timeout) {
@@ -70,22 +85,31 @@ impl FileWatch {
             }
             let version = Version::read(&self.path);
             let is_settled = previous.replace(version.clone()).as_ref() == Some(&version);
-            if !is_settled || version.text == self.known.text {
+            if !is_settled || self.known.as_ref().is_some_and(|known| known.text == version.text) {
                 continue;
             }
 
-            if !self.is_link_moved() {
-                return Some(version);
-            }
             // The rest of a deploy, such as a migration, may have to come first.
-            if !mem::replace(&mut has_reported_link, true) {
-                report(&format!(
-                    "{} leads to another file, but the old jobs go on; send SIGHUP to reload it",
-                    self.path.display()
-                ));
+            if self.is_link_moved() {
+                if !mem::replace(&mut has_reported_link, true) {
+                    report(&format!(
+                        "{} leads to another file, but the old jobs go on; send SIGHUP to reload it",
+                        self.path.display()
+                    ));
+                }
+                continue;
+            }
+
+            // A send fails if the main thread has loaded the file again.
+            let Ok(Err(failure)) = version.text.as_deref().map(&check) else {
+                saved.send(Saved::Ready(version)).ok();
+                return;
+            };
+            self.known = None;
+            if reported_failure.replace(failure.clone()).as_ref() != Some(&failure) {
+                saved.send(Saved::Waiting(failure)).ok();
             }
         }
-        None
     }
 
     fn is_link_moved(&self) -> bool {
@@ -94,8 +118,11 @@ impl FileWatch {
     }
 }
 
+/// Where a path leads. Kubernetes saves a mounted file by moving a link to a directory such as `..2027_01_10_12_00_00.42`, so
+/// those do not count.
 fn target(path: &Path) -> Option<PathBuf> {
-    resolve(path).canonicalize().ok()
+    let target = resolve(path).canonicalize().ok()?;
+    Some(target.iter().filter(|part| !part.as_encoded_bytes().starts_with(b"..")).collect())
 }
 
 /// When the file was modified, or a link on its path was switched.

@@ -1,5 +1,7 @@
 //! What happens when somebody saves the crontab, and sends no signal.
 
+use std::os::unix::fs::symlink;
+
 use harness::command_line::refused;
 use harness::editors::as_editors_save;
 
@@ -69,6 +71,44 @@ fn a_moved_link_waits_for_sighup() {
     assert!(!machine.printed().contains("reloaded"));
     machine.signal(Signal::HUP);
     machine.prints("reloaded; scheduling 1 job");
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_update_of_a_config_map_is_loaded() {
+    let fleet = CronFixture::new();
+    let path = |name: &str| fleet.dir.path().join(name);
+    let update = |directory: &str, text: &str| {
+        fs::create_dir(path(directory)).expect("a writable directory");
+        fleet.write(&format!("{directory}/crontab"), text);
+        symlink(directory, path("..data_tmp")).expect("a writable directory");
+        fs::rename(path("..data_tmp"), path("..data")).expect("a writable directory");
+    };
+    update("..2027_01_10_12_00_00.1", KEPT);
+    symlink("..data/crontab", path("crontab")).expect("a writable directory");
+    let machine = fleet.cron("first", &[]);
+    machine.prints("scheduling 1 job");
+
+    update("..2027_01_10_12_05_00.2", &[KEPT, REMOVED].concat());
+    machine.prints("reloaded; scheduling 2 jobs");
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_saved_file_waits_for_the_program_of_a_new_job_but_not_for_that_of_an_old_one() {
+    const OLD: &str = "0 3 29 2 * ./never-installed\n";
+    let fleet = CronFixture::new();
+    fleet.write("crontab", OLD);
+    let machine = fleet.cron("first", &[]);
+    machine.prints("scheduling 1 job");
+
+    fleet.write("crontab", &format!("{OLD}@every 300ms ./report -c 'echo installed'\n"));
+    machine.prints("not reloaded, so the old jobs go on: crontab:2: ");
+    wait_until(|| fleet.exits(&["problems"], 3).contains(NOT_LOADED));
+
+    symlink("/bin/sh", fleet.dir.path().join("report")).expect("a writable directory");
+    machine.prints(": installed");
+    assert!(!machine.printed().contains("exit status 127"), "{}", machine.printed());
 }
 
 #[test]
