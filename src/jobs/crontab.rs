@@ -7,6 +7,8 @@
 #![cfg_attr(not(feature = "cli"), allow(unreachable_pub))]
 
 #[cfg(feature = "cli")]
+pub(crate) mod absences;
+#[cfg(feature = "cli")]
 pub(crate) mod catalog;
 #[cfg(feature = "cli")]
 pub(crate) mod edition;

@@ -4,11 +4,13 @@ use std::collections::VecDeque;
 use std::time::{Duration, SystemTime};
 
 use super::crontab::{CronJob, Crontab};
+use crate::base::Instant;
 use crate::cli::output::report;
 use crate::cli::process::short_digest;
 use crate::election::{Error, Shards, instance_name};
 use crate::jobs::RunLog;
 use crate::jobs::crontab::CrontabRecord;
+use crate::jobs::crontab::absences::Absences;
 use crate::jobs::crontab::catalog::{Catalog, Listing};
 use crate::jobs::crontab::edition::{LoadCause, LoadedFile};
 use crate::records::crontab::{
@@ -30,6 +32,7 @@ pub(super) struct CatalogSync<'a> {
     catalog: Option<(Option<Edition>, Catalog)>,
     is_catalog_new: bool,
     to_retire: VecDeque<(String, SystemTime)>,
+    absences: Absences,
     disagrees: bool,
     /// Whether a machine had replaced this file when the loads were last read.
     is_replaced: bool,
@@ -61,6 +64,7 @@ impl<'a> CatalogSync<'a> {
             catalog: None,
             is_catalog_new: false,
             to_retire: VecDeque::new(),
+            absences: Absences::default(),
             disagrees: false,
             is_replaced: false,
             had_newest: false,
@@ -73,6 +77,9 @@ impl<'a> CatalogSync<'a> {
 
     /// The next successful poll records the file. Comments and the order of the jobs do not count.
     pub(super) fn load(&mut self, crontab: &Crontab, load: LoadCause, commands_differ: bool) {
+        let old_names = self.file.lines.iter().map(|line| &*line.name).collect();
+        self.absences.note_load(&old_names, &crontab.names().collect(), crontab.completeness, Instant::now());
+
         let listed = |job: &CronJob| Listed {
             name: job.name.clone(),
             command: short_digest(job.text().as_bytes()),
@@ -171,8 +178,11 @@ impl<'a> CatalogSync<'a> {
         }
         let known = self.catalog.as_ref().map(|(_, catalog)| catalog);
         let mut change = file.compare(record.edition.as_ref(), known, record.now);
-        if is_guess && let Some(((_, catalog), known)) = change.as_mut().zip(known) {
-            catalog.mark_missing(known);
+        if let Some(((_, catalog), known)) = change.as_mut().zip(known) {
+            self.absences.undo_removals(catalog, known);
+            if is_guess {
+                catalog.mark_missing(known);
+            }
         }
         if let Some((edition, catalog)) = &change {
             (record.edition, record.catalog) = (Some(edition.clone()), Some(catalog.0.clone()));
@@ -199,6 +209,7 @@ impl<'a> CatalogSync<'a> {
             );
         }
         self.file = file;
+        self.absences.note_recorded();
         Ok(is_changed)
     }
 
@@ -264,6 +275,10 @@ impl<'a> CatalogSync<'a> {
     fn retire_removed(&mut self) {
         for _ in 0..self.to_retire.len().min(RETIRED_AT_ONCE) {
             let (name, removed_at) = &self.to_retire[0];
+            if self.absences.may_return(name, Instant::now()) {
+                self.to_retire.rotate_left(1);
+                continue;
+            }
             match self.log.of_job(name).retire(*removed_at) {
                 Ok(true) => _ = self.to_retire.pop_front(),
                 Ok(false) => self.to_retire.rotate_left(1),

@@ -29,6 +29,7 @@ use crate::cli::output::{CliError, report, usage};
 use crate::cli::process::{is_program, short_digest};
 use crate::cli::start_directory;
 use crate::cli::text::as_utf8;
+use crate::jobs::crontab::absences::Completeness;
 use crate::jobs::planner::Timetable;
 use crate::schedule::{Missed, Schedule};
 
@@ -48,6 +49,7 @@ pub(super) struct Crontab {
     pub(super) jobs: Vec<CronJob>,
     /// By this machine's clock.
     pub(super) changed_at: Option<SystemTime>,
+    pub(super) completeness: Completeness,
     /// Whether a warning says that some runs will fail.
     pub(super) will_fail: bool,
     /// Each with its line.
@@ -205,7 +207,13 @@ impl Crontab {
             setting,
             variables: Variables::default(),
             options: None,
-            crontab: Self { jobs: Vec::new(), changed_at: None, will_fail: false, warnings: Vec::new() },
+            crontab: Self {
+                jobs: Vec::new(),
+                changed_at: None,
+                completeness: Completeness::Certain,
+                will_fail: false,
+                warnings: Vec::new(),
+            },
         };
         for (number, line) in (1..).zip(bytes.split(|byte| *byte == b'\n')) {
             let ends_in_space = line.last().is_some_and(u8::is_ascii_whitespace);

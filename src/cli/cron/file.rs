@@ -13,6 +13,7 @@ use crate::base::named_thread;
 use crate::cli::args::CronOptions;
 use crate::cli::output::{CliError, report, usage};
 use crate::cli::process::Reaper;
+use crate::jobs::crontab::absences::Completeness;
 
 /// How long the check of the commands may hold up the jobs. It then goes on beside them.
 const LINT_WAIT: Duration = Duration::from_secs(1);
@@ -56,6 +57,7 @@ impl<'a> CrontabFile<'a> {
         let path = &self.options.file;
         // An operator's signal leaves no doubt that the file is complete.
         let complete = saved.as_ref().map_or(Ok(()), |saved| saved.check_complete(path));
+        let completeness = if saved.is_some() { Completeness::Assumed } else { Completeness::Certain };
         let version = saved.unwrap_or_else(|| Version::read(path));
         let crontab = complete.map_err(usage).and_then(|()| self.parse(&version));
 
@@ -75,6 +77,7 @@ impl<'a> CrontabFile<'a> {
         let will_fail = linted.recv_timeout(if self.options.check { Duration::MAX } else { LINT_WAIT });
         let mut crontab = crontab?;
         crontab.changed_at = changed_at;
+        crontab.completeness = completeness;
         crontab.will_fail |= will_fail == Ok(true);
         Ok(crontab)
     }

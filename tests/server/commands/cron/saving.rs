@@ -112,6 +112,27 @@ fn a_saved_file_waits_for_the_program_of_a_new_job_but_not_for_that_of_an_old_on
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_job_that_a_stalled_writer_has_left_out_loses_no_due_time() {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    let fleet = CronFixture::new();
+    let whole = format!("{KEPT}# taskrunner: name=later missed=all\n@every {INTERVAL:?} {LOG_DUE}\n");
+    fleet.write("crontab", &whole);
+    let machine = fleet.cron("first", &[]);
+    fleet.wait_for_lines("out", 1);
+
+    fleet.write("crontab", KEPT);
+    machine.prints("reloaded; scheduling 1 job");
+    wait_until(|| fleet.status("shop/later").lease.leader.is_none());
+    let runs_before = fleet.read("out").lines().count();
+    fleet.write("crontab", &whole);
+
+    // The last run before the gap may still have been going.
+    let dues = Vec::from_iter(fleet.wait_for_lines("out", runs_before + 2).iter().map(|line| time(line)));
+    assert!(dues.windows(2).all(|pair| pair[1] == pair[0] + INTERVAL), "{dues:?}");
+}
+
+#[test]
 fn the_check_warns_of_a_missing_last_newline() {
     let fleet = CronFixture::new();
     for (text, is_cut_off) in [(KEPT, false), (KEPT.trim_end(), true)] {
