@@ -15,10 +15,15 @@ impl RunRecord {
     pub(crate) const LEFTOVERS: &str = "leftover processes were terminated";
     /// The detail of a run that an operator has stopped.
     pub(crate) const ABORTED: &str = "an operator aborted it";
-    /// Begins the detail of a due time that has failed because its runs kept losing their machines.
+    /// Begins the detail of a due time that has failed because its runs kept being cut off.
     pub(crate) const GIVEN_UP: &str = "not started again";
     /// Ends the detail of due times that were skipped because the job was not in its crontab.
     pub(crate) const REMOVED: &str = "the job was removed from the crontab";
+
+    #[cfg(feature = "cli")]
+    pub(crate) fn is_cut_off(&self) -> bool {
+        matches!(self.outcome, RunOutcome::Interrupted | RunOutcome::Abandoned)
+    }
 
     pub(crate) fn is_skipped_for_removal(&self) -> bool {
         self.outcome == RunOutcome::Skipped && self.detail.ends_with(Self::REMOVED)

@@ -4,7 +4,7 @@ use std::mem;
 use std::time::{Duration, SystemTime};
 
 use super::progress::{DueProgress, DueStep, SkipReason, TICK};
-use super::running::{MAX_ABANDONED, run_name};
+use super::running::{MAX_CUT_OFF, run_name};
 use super::state::{Decision, DueRun, Effects, POLL_INTERVAL, Planner, TermState};
 use super::writes::{Change, Pause, RunResult, Write, is_blank};
 use crate::base::between;
@@ -162,9 +162,8 @@ impl Planner {
             return without_request;
         }
 
-        let abandoned =
-            history.iter().take_while(|run| run.due.is_none() && run.outcome == RunOutcome::Abandoned);
-        self.term.is_request_hopeless = abandoned.count() >= MAX_ABANDONED;
+        let cut_off = history.iter().take_while(|run| run.due.is_none() && run.is_cut_off());
+        self.term.is_request_hopeless = cut_off.count() >= MAX_CUT_OFF;
         NextStep::Work(Work::Run(None))
     }
 
@@ -253,13 +252,13 @@ impl Planner {
         let earlier_runs = history.iter().filter(|run| run.due == Some(due));
         let attempt = earlier_runs.clone().count() + 1;
         let failures = earlier_runs.clone().filter(|run| run.has_failed()).count();
-        let abandoned = earlier_runs.filter(|run| run.outcome == RunOutcome::Abandoned).count();
+        let cut_off = earlier_runs.filter(|run| run.is_cut_off()).count();
         NextStep::Work(Work::Run(Some(DueRun {
             due,
             done_until,
             attempt,
             has_retry: failures < timetable.retries as usize,
-            is_hopeless: abandoned >= MAX_ABANDONED,
+            is_hopeless: cut_off >= MAX_CUT_OFF,
         })))
     }
 

@@ -12,8 +12,9 @@ use crate::base::text::rfc3339;
 use crate::jobs::undone::{HUNG_AT_LEAST, hang_limit};
 use crate::records::{GroupStatus, RunOutcome, RunRecord};
 
-/// A due time fails once this many of its runs have lost their machine, since the job may be what takes it down.
-pub(super) const MAX_ABANDONED: usize = 5;
+/// A due time fails once this many of its runs were cut off, since the job may be what takes its machine down, or
+/// restarts its service.
+pub(super) const MAX_CUT_OFF: usize = 5;
 /// A keeper that is killed in this many runs in a row is the command's doing, as with `kill -9 0`.
 const MAX_KILLED_KEEPERS: u32 = 3;
 /// The shortest time between two messages about a hung run.
@@ -46,7 +47,7 @@ impl Planner {
             // They say whether an open due time has a retry left, whether a run is hopeless, and which success came before
             // one that is taken back.
             last_run.due > record.last_due
-                || record.job.is_run_requested && last_run.outcome == RunOutcome::Abandoned
+                || record.job.is_run_requested && last_run.is_cut_off()
                 || last_run.detail == RunRecord::IN_BACKGROUND
         }
     }
@@ -175,15 +176,17 @@ impl Planner {
         }
     }
 
-    /// The failure to record instead of a run, if its due time or request has lost its machine [`MAX_ABANDONED`] times.
+    /// The failure to record instead of a run, if its due time or request was cut off [`MAX_CUT_OFF`] times.
     fn give_up_if_hopeless(&self, planned: Option<DueRun>) -> Option<FinishedRun> {
         if !planned.map_or(self.term.is_request_hopeless, |run| run.is_hopeless) {
             return None;
         }
 
         let due = planned.map(|run| run.due);
-        let detail =
-            format!("{}, because {MAX_ABANDONED} runs lost their machine or Redis", RunRecord::GIVEN_UP);
+        let detail = format!(
+            "{}, because {MAX_CUT_OFF} runs were interrupted, or lost their machine or Redis",
+            RunRecord::GIVEN_UP
+        );
         Some(FinishedRun {
             ending: None,
             message: Some(format!("{} failed: {detail}", run_name(due))),

@@ -98,7 +98,7 @@ pub(super) struct TermState {
     pub(super) is_announced: bool,
     /// Whether the wait for another name of the job has been printed.
     pub(super) has_waited: bool,
-    /// Whether the requested run has lost its machine too often to be started again.
+    /// Whether the requested run was cut off too often to be started again.
     pub(super) is_request_hopeless: bool,
     pub(super) run: RunWatch,
 }
@@ -113,7 +113,7 @@ pub(crate) struct DueRun {
     pub(crate) attempt: usize,
     /// Whether a failure will be retried.
     pub(super) has_retry: bool,
-    /// It has lost its machine too often to be started again.
+    /// It was cut off too often to be started again.
     pub(super) is_hopeless: bool,
 }
 

@@ -131,3 +131,30 @@ fn a_machine_that_is_finishing_a_run_may_have_an_old_file() {
         record.machines.len() == 2 && record.disagreement().is_none()
     });
 }
+
+#[test]
+#[ignore = "slow"]
+fn a_run_that_keeps_stopping_its_own_service_fails_in_the_end() {
+    const ATTEMPTS: usize = 5;
+    // A due time and a request are counted in different ways.
+    harness::electors::side_by_side([Mode::Run, Mode::Cron], |mode| {
+        let job = JobFixture::new(mode, "", "echo >> out; exec sleep 600");
+        let mut machine = if mode == Mode::Run {
+            job.miss(1);
+            job.start("first", &[])
+        } else {
+            let machine = job.lead(&[]);
+            job.control("run");
+            machine
+        };
+        for attempt in 1..=ATTEMPTS {
+            job.fleet.wait_for_lines("out", attempt);
+            machine.signal(Signal::INT);
+            machine.wait();
+            machine = job.start("first", &[]);
+        }
+
+        let runs = job.wait_for_runs(&[&[Interrupted; ATTEMPTS][..], &[Failed]].concat());
+        assert_has(&runs[ATTEMPTS].detail, &["not started again"]);
+    });
+}
