@@ -50,8 +50,8 @@ pub(crate) struct CronOptions {
 
     /// Time for processes that a job leaves behind to finish before they are stopped
     ///
-    /// By default, background processes may run until the job is due again, and daemons for 3s. The run then fails if
-    /// any has to be stopped, except for agents such as gpg-agent.
+    /// By default, background processes may run until the job is due again, and daemons for 30s. The run then fails if
+    /// any has to be stopped, except for agents such as gpg-agent, or a lone sleep.
     #[arg(long, value_name = "DURATION", value_parser = grace_period)]
     pub(crate) linger: Option<Duration>,
 

@@ -46,7 +46,8 @@ pub(crate) struct RunOptions {
 
     /// Time for processes that the command leaves behind to finish before they are stopped [default: 3s]
     ///
-    /// Without this option, the run fails if any has to be stopped, except for agents such as gpg-agent.
+    /// Without this option, daemons get 30s. The run then fails if any process has to be stopped, except for agents such as
+    /// gpg-agent, or a lone sleep.
     #[arg(long, value_name = "DURATION", value_parser = grace_period)]
     pub(crate) linger: Option<Duration>,
 
@@ -140,6 +141,9 @@ pub(crate) struct KeeperOptions {
 
     #[arg(long, value_parser = duration)]
     pub(crate) linger: Duration,
+
+    #[arg(long, value_parser = duration)]
+    pub(crate) daemon_linger: Duration,
 
     #[arg(long, value_parser = duration)]
     pub(crate) warning: Duration,

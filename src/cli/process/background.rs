@@ -8,9 +8,11 @@ use std::time::{Duration, SystemTime};
 use crate::base::{Instant, between, locked};
 use crate::schedule::Schedule;
 
-/// The default of `--linger`. A crontab gives this time to a daemon, and to any process of a shell that has failed or has
+/// The default of `--linger`. A crontab gives this time to an idle daemon, and to any process of a shell that has failed or has
 /// run past the next due time.
 pub(super) const SHORT_LINGER: Duration = Duration::from_secs(3);
+/// Takes its place while a daemon may be working. A mail program starts one to deliver the mail, and exits at once.
+pub(super) const DAEMON_LINGER: Duration = Duration::from_secs(30);
 
 /// Shared by the threads of one run.
 #[derive(Default)]
@@ -41,7 +43,7 @@ pub(crate) struct BackgroundLimit {
 #[derive(Clone, Copy)]
 struct NextRun {
     due: Instant,
-    /// The most that the short linger and the grace period may each delay it: a third of the time until the run after it.
+    /// The most that the linger and the grace period may each delay it: a third of the time until the run after it.
     slack: Duration,
 }
 
@@ -75,7 +77,14 @@ impl Background {
     }
 
     /// `None` while the shell runs. A job is moving if its term has ended, and its lease only waits for these processes.
-    pub(crate) fn limit(&self, grace: Duration, is_job_moving: bool) -> Option<BackgroundLimit> {
+    ///
+    /// They get at least `min_linger` after the shell's exit, unless the job is frequent.
+    pub(crate) fn limit(
+        &self,
+        min_linger: Duration,
+        grace: Duration,
+        is_job_moving: bool,
+    ) -> Option<BackgroundLimit> {
         let exit = self.exit.get()?;
         let next = locked(&self.next_run).unwrap_or(NextRun { due: Instant::NEVER, slack: Duration::MAX });
         let linger = SHORT_LINGER.min(next.slack);
@@ -90,7 +99,7 @@ impl Background {
         } else {
             next.due
         };
-        Some(BackgroundLimit { stop_at: needed_at.max(exit.at + linger), grace })
+        Some(BackgroundLimit { stop_at: needed_at.max(exit.at + min_linger.min(next.slack)), grace })
     }
 }
 
@@ -110,7 +119,8 @@ mod tests {
         let at = Instant::now() + Duration::from_secs(10);
         background.exit.get_or_init(|| ShellExit { status: ExitStatus::default(), at });
 
-        let limit = background.limit(Duration::from_secs(3600), false).expect("the shell has exited");
+        let limit =
+            background.limit(DAEMON_LINGER, Duration::from_secs(3600), false).expect("the shell has exited");
         assert_eq!((limit.stop_at, limit.grace), (at + Duration::from_secs(1), Duration::from_secs(1)));
     }
 }

@@ -7,6 +7,8 @@ use std::{fs, io};
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, test_kill_process, wait};
 
+use crate::records::are_idle;
+
 /// How long to wait between two attempts to kill what is left.
 pub(crate) const KILL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -29,10 +31,14 @@ pub(crate) fn adopt_orphans() -> io::Result<()> {
 
 /// All processes below this one, except `others` and those below them. Without `/proc`, as on macOS, there are none.
 pub(crate) fn below_this_one(others: &[Pid]) -> Vec<Pid> {
+    below(getpid(), others)
+}
+
+fn below(root: Pid, others: &[Pid]) -> Vec<Pid> {
     // The lists of children are much faster than a look at each process, so that few processes can fork meanwhile. Not every
     // kernel has them.
     let parents = if children(getpid()).is_some() { Vec::new() } else { parents() };
-    let mut found = vec![getpid()];
+    let mut found = vec![root];
     let mut next = 0;
     while next < found.len() {
         let parent = found[next];
@@ -70,10 +76,23 @@ pub(crate) fn has_ended(pid: Pid) -> bool {
 
 /// Whether a process below this one is still in its session, which a daemon leaves.
 pub(crate) fn has_background(except: Option<Pid>) -> bool {
-    let session = |pid: Pid| stat(pid.as_raw_nonzero().get()).into_iter().nth(SESSION);
     let own = session(getpid());
     // One look can miss a process that is being adopted.
     (0..2).any(|_| all_but(except).into_iter().any(|pid| session(pid) == own && !is_zombie(pid)))
+}
+
+/// Whether a process below this keeper has left our session, and is not known to be idle.
+pub(crate) fn has_working_daemon(keeper: Pid) -> bool {
+    let own = session(getpid());
+    let is_working_daemon = |pid: Pid| {
+        session(pid).is_some_and(|it| Some(it) != own) && !is_zombie(pid) && !are_idle(&describe(pid))
+    };
+    // One look can miss a process that is being adopted.
+    (0..2).any(|_| below(keeper, &[]).into_iter().any(is_working_daemon))
+}
+
+fn session(pid: Pid) -> Option<String> {
+    stat(pid.as_raw_nonzero().get()).into_iter().nth(SESSION)
 }
 
 /// Whether a process below this one has a child that has not ended. A process that `/proc` hides may be one.

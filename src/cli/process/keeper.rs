@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{
-    Pid, Signal, getpgid, getpgrp, kill_current_process_group, kill_process, kill_process_group,
+    Pid, Signal, getpgid, getpgrp, getpid, kill_current_process_group, kill_process, kill_process_group,
 };
 use signal_hook::consts::{SIGCHLD, SIGTERM, SIGTSTP, SIGTTIN, SIGTTOU, SIGURG};
 use signal_hook::low_level::{pipe, signal_name};
@@ -82,6 +82,7 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         shell,
         deadline,
         stage: Stage::Running,
+        worked_at: Instant::now(),
         signalled: Vec::new(),
         terminated: Vec::new(),
         was_shell_alone: false,
@@ -103,6 +104,8 @@ struct Keeper<'a> {
     /// When all processes must have ended, unless a later deadline arrives.
     deadline: Instant,
     stage: Stage,
+    /// When the command or its background work was last seen running. A daemon's time counts from then.
+    worked_at: Instant,
     /// The stop signals sent so far, each with its process group.
     signalled: Vec<(Pid, Signal)>,
     /// The processes that got SIGTERM individually.
@@ -221,12 +224,16 @@ impl Keeper<'_> {
             return StageOutcome::SleepUntil(until.min(self.warn_at()));
         }
 
-        // A daemon is a process that has left our session. It is no background work, and is stopped once nothing else is left.
+        let daemons_until = self.worked_at + self.options.daemon_linger;
+        // A daemon is a process that has left our session. It is no background work, so it does not get until the next run.
         // A shell that is ending may be between two steps of its trap. That is asked last, since its command can end meanwhile.
         if self.options.waits_for_background
             && (descendants::has_background(self.waiting_shell()) || self.is_shell_ending())
         {
+            self.worked_at = now;
             self.stage = Stage::Lingering { until: now + self.options.linger };
+        } else if now < daemons_until && descendants::has_working_daemon(getpid()) {
+            self.stage = Stage::Lingering { until: daemons_until.min(now + self.options.linger) };
         } else {
             self.stop_once(Cause::Linger);
         }
@@ -317,6 +324,7 @@ impl Keeper<'_> {
     /// Lets the processes that the command has left linger. During a stop, it terminates them instead.
     fn command_ended(&mut self, how: Observation) {
         self.note(how);
+        self.worked_at = Instant::now();
         match self.stage {
             Stage::Running => self.stage = Stage::Lingering { until: Instant::now() + self.options.linger },
             _ => self.terminate_the_rest(),

@@ -11,8 +11,9 @@ use super::observed::Observed;
 use super::{KEEPER_ALLOWANCE, OnDemotion, Supervisor};
 use crate::base::Instant;
 use crate::cli::output::announce;
-use crate::cli::process::background::BackgroundLimit;
+use crate::cli::process::background::{BackgroundLimit, DAEMON_LINGER, SHORT_LINGER};
 use crate::cli::process::capture::LogWaits;
+use crate::cli::process::descendants::has_working_daemon;
 use crate::cli::process::detached::SHORTEST_TRAP_TIME;
 use crate::cli::process::link::KeeperLink;
 use crate::cli::process::protocol::Order;
@@ -291,7 +292,13 @@ impl<'a> Relay<'a> {
     fn background_limit(&self) -> Option<BackgroundLimit> {
         let invocation = self.supervisor.invocation;
         let is_job_moving = !self.term.leadership.is_valid();
-        invocation.background.as_ref()?.limit(invocation.grace, is_job_moving)
+        let limit = |linger| invocation.background.as_ref()?.limit(linger, invocation.grace, is_job_moving);
+        match limit(SHORT_LINGER)? {
+            short if Instant::now() >= short.stop_at && has_working_daemon(self.keeper) => {
+                limit(DAEMON_LINGER)
+            }
+            short => Some(short),
+        }
     }
 
     /// Sends the keeper an order to stop. Only the first one starts the grace period.

@@ -103,6 +103,23 @@ fn an_agent_that_has_to_be_stopped_does_not_fail_the_run() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_mail_that_a_job_or_its_notification_hands_to_a_daemon_is_delivered() {
+    // The delivery takes longer than other leftover processes get.
+    let mail = |subject: &str| format!("setsid -f sh -c 'sleep 4; echo {subject} >> out'");
+    let cases = [(Mode::Run, 0), (Mode::Cron, 0), (Mode::Cron, 1)];
+    side_by_side(cases, |(mode, status)| {
+        let job = JobFixture::new(mode, "", &format!("{}; exit {status}", mail("report")));
+        let _machine = job.lead(&["--notify", &mail("alert")]);
+        job.control("run");
+
+        let expected: &[&str] = if status == 0 { &["report"] } else { &["report", "alert"] };
+        assert_eq!(job.fleet.wait_for_lines("out", expected.len()), expected);
+        wait_until(|| job.status().last_run.is_some_and(|run| run.detail == format!("exit status {status}")));
+    });
+}
+
+#[test]
 fn a_run_waits_for_its_background_processes_but_not_for_a_daemon() {
     let job = JobFixture::new(Mode::Cron, "", "setsid sleep 600 & (sleep 3.5; echo done > out) &");
     let _machine = job.lead(&[]);
