@@ -144,8 +144,9 @@ pub struct RedisStore {
 impl RedisStore {
     /// Reads a URL. It does no I/O: electors report a server that is down, and try again.
     ///
-    /// - `redis://[[user][:password]@]host[:port][/database]`, or `valkey://`
-    /// - `unix:///path/to/socket[?db=number][&user=user][&pass=password]`, or `redis+unix://`, `valkey+unix://`
+    /// - `redis://[[user][:password]@]host[:port][/database]`, or `valkey://`, `tcp://`
+    /// - `unix:///path/to/socket[?db=number][&user=user][&pass=password]`, or `redis+unix://`, `valkey+unix://`,
+    ///   `redis+socket://`
     /// - `redis-cluster://[[user][:password]@]host[:port][,host[:port]]...`, or `valkey-cluster://`: see
     ///   [`cluster`](Self::cluster)
     /// - `redis-sentinel://[[user][:password]@]host[:port][,host[:port]].../name[/database]`, or `valkey-sentinel://`:
@@ -169,8 +170,9 @@ impl RedisStore {
     /// | `protocol=resp2` or `resp3` | none: each connection uses RESP3 if the server supports it |
     /// | `family=0`, `4` or `6` | none: a host is tried at its IPv4 and IPv6 addresses |
     /// | `ssl` or `tls`, `true` or `false` | none, but it must agree with the scheme |
+    /// | another client's timeouts, pool or decoding, such as `socket_timeout`, `pool_size` or `decode_responses` | none |
     ///
-    /// Any other parameter is an error.
+    /// Any other parameter is an error, since it may ask for TLS or for another database.
     ///
     /// A Sentinel never receives the servers' login in plaintext if the servers use TLS.
     ///
@@ -192,7 +194,7 @@ impl RedisStore {
     /// let cluster = RedisStore::open("redis-cluster://user:password@10.0.0.1,10.0.0.2:7000")?;
     /// let sentinels = RedisStore::open("redis-sentinel://user:password@10.0.0.1,10.0.0.2/mymaster/0")?;
     ///
-    /// let error = RedisStore::open("redis://127.0.0.1?timeout=5").unwrap_err();
+    /// let error = RedisStore::open("redis://127.0.0.1?use_tls=1").unwrap_err();
     /// assert_eq!(error.kind(), ErrorKind::Permanent);
     /// # Ok::<(), taskrunner::election::Error>(())
     /// ```

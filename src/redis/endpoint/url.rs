@@ -4,7 +4,7 @@ mod options;
 #[cfg(test)]
 mod tests;
 
-use options::{UrlOptions, parse_ephemeral};
+use options::{UrlOptions, is_for_other_clients, parse_ephemeral};
 use redis::IntoConnectionInfo;
 
 use super::server::{Address, NO_UNIX_SOCKETS, Server};
@@ -43,13 +43,14 @@ impl Url {
     /// `port` is the default for a single server.
     fn read(url: &str, port: u16) -> Result<Self, &'static str> {
         let (scheme, rest) = split_scheme(url)?;
-        if matches!(&*scheme, "unix" | "redis+unix" | "valkey+unix") {
+        if matches!(&*scheme, "unix" | "redis+unix" | "valkey+unix" | "redis+socket") {
             return socket(rest).map(Self::Server);
         }
         let (protocol, topology) =
             scheme.split_once(['-', '+']).map_or((&*scheme, None), |(a, b)| (a, Some(b)));
         let tls = match (protocol, topology) {
             ("redis" | "valkey", None | Some("cluster" | "sentinel")) => false,
+            ("tcp", None) => false,
             ("rediss" | "valkeys", None | Some("cluster" | "sentinel")) => true,
             ("http" | "https", _) => {
                 return Err("has an unknown scheme; use the service's Redis endpoint, not its REST endpoint");
@@ -209,7 +210,8 @@ impl<'a> Parts<'a> {
 /// Reads what follows the scheme in the URL of a Unix socket.
 fn socket(rest: &str) -> Result<Server, &'static str> {
     let is_known = |pair: &str| {
-        matches!(pair.split('=').next(), Some("db" | "ephemeral" | "user" | "pass" | "protocol"))
+        let name = pair.split('=').next().unwrap_or_default();
+        matches!(name, "db" | "ephemeral" | "user" | "pass" | "protocol") || is_for_other_clients(name)
     };
     let mut parameters = rest.split_once('?').into_iter().flat_map(|(_, query)| query.split('&'));
     if !os::HAS_UNIX_SOCKETS {

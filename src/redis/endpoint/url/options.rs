@@ -12,6 +12,16 @@ pub(super) struct UrlOptions {
     pub(super) sentinel_login: Option<Credentials>,
 }
 
+/// Whether this parameter only tunes the pool, the timeouts or the replies of another client that shares the URL.
+pub(super) fn is_for_other_clients(name: &str) -> bool {
+    const NAMES: &str = "client_name conn_max_idle_time conn_max_lifetime connect_timeout connection_timeout \
+        decode_responses dial_timeout encoding encoding_errors health_check_interval idle_timeout max_active_conns \
+        max_connections max_idle_conns max_retries max_retry_backoff min_idle_conns min_retry_backoff pool_fifo pool_size \
+        pool_timeout read_timeout read_write_timeout retry_on_timeout socket_connect_timeout socket_keepalive \
+        socket_timeout timeout write_timeout";
+    NAMES.split(' ').any(|known| known == name)
+}
+
 /// Reads the value of the parameter `ephemeral`.
 pub(super) fn parse_ephemeral(value: &str) -> Result<bool, &'static str> {
     value.to_ascii_lowercase().parse().map_err(|_| "has an ephemeral other than true or false")
@@ -79,6 +89,7 @@ impl UrlOptions {
                 ("user" | "username" | "pass" | "password" | "auth", _) => {
                     return Err("has its login in a parameter; user and password go before the host");
                 }
+                (name, _) if is_for_other_clients(name) => {}
                 _ => {
                     return Err(
                         "has an unknown parameter; supported are db, ephemeral, family, protocol, ssl_cert_reqs, sentinel_username and sentinel_password",
