@@ -236,7 +236,7 @@ impl Snapshot {
         let cause = format!(
             "The other groups took all its time, so only the failed and overdue jobs among these are reported. The first is {first}."
         );
-        let advice = "Check one with taskrunner problems --group, and delete those that are gone for good with taskrunner forget.";
+        let advice = "Check one with `taskrunner problems --group`, and delete those that are gone for good with `taskrunner forget`.";
         Some(Problem::warning(ProblemKind::Unreadable, summary).cause(cause).advice(advice))
     }
 }

@@ -18,7 +18,7 @@ fn every_page_shows_markup_as_text_and_fits_a_desktop_and_a_phone() {
     shop.runner.client().prepare(&marked("mail")).delay(YEAR).send(&marked("later")).expect("it is sent");
     shop.wait_until(|stats| (stats.dead_letters, stats.failing, stats.running) == (1, 1, 1));
     let name = format!("{} / {}", marked("shop"), marked("orders"));
-    let backgrounds = [(1280, "light"), (360, "dark")].map(|(width, scheme)| {
+    let backgrounds = [(1280, "light"), (320, "dark")].map(|(width, scheme)| {
         browser.emulate(
             "setDeviceMetricsOverride",
             json!({"width": width, "height": 800, "deviceScaleFactor": 1, "mobile": false}),

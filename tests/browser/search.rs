@@ -29,7 +29,7 @@ fn a_reloaded_search_asks_redis_again() {
 
     // As from another tab, which still has the row.
     browser.eval(&format!("document.querySelector('[action=sign-out]').action = {requeue}"));
-    browser.click("Sign out").shows(&["Requeued 0 dead letters."]);
+    browser.click("Sign out").shows(&["Requeued 0 dead letters.", "already been requeued or deleted"]);
     assert_eq!(browser.eval("notice.className"), "banner warning");
 }
 
@@ -134,4 +134,22 @@ fn the_actions_of_a_search_outlast_any_number_of_other_searches() {
         .shows(&["Cancel 1 task?"])
         .click("Cancel 1")
         .shows(&["Cancelled 1 task."]);
+}
+
+#[test]
+fn the_banner_of_an_old_page_does_not_cover_the_focused_link() {
+    let (shop, browser) = (Shop::start(), Browser::start());
+    // They fill several screens.
+    for _ in 0..20 {
+        shop.dispatch("mail", "bounced");
+    }
+    shop.wait_until(|stats| stats.dead_letters == 20);
+    browser.open(&shop.dashboard.link("search?q=bounced")).shows(&["Found 20"]);
+    browser.skip_a_minute().wait_until("!document.getElementById('stale').hidden");
+
+    let covered = browser.eval(
+        "[...document.querySelectorAll('td a')].filter(link => (link.focus(), \
+         link.getBoundingClientRect().bottom > document.getElementById('stale').getBoundingClientRect().top)).length",
+    );
+    assert_eq!(covered, 0);
 }

@@ -88,11 +88,15 @@ impl Action {
                 ];
                 let kept = reasons.iter().filter(|(count, _)| *count > 0);
                 let kept = String::from_iter(kept.map(|(count, why)| format!(" Kept {count} {why}.")));
-                if kept.is_empty() { notice } else { Notice::warning(notice.text + &kept) }
+                if kept.is_empty() {
+                    explained(notice, requeued.tasks)
+                } else {
+                    Notice::warning(notice.text + &kept)
+                }
             }
             Self::Delete => {
                 let deleted = client()?.delete_dead_letters(&dead_letter_filter(link)?)?;
-                Notice::count("Deleted", deleted, "dead letter")
+                explained(Notice::count("Deleted", deleted, "dead letter"), deleted)
             }
             Self::Retry => match client()?.retry_task(link.require("id")?)? {
                 true => Notice::done("Retrying 1 task."),
@@ -154,6 +158,15 @@ impl Action {
                 .then(|| (search.selection(self == Self::RetryMatches), search.is_selection_partial()))
         });
         found.ok_or_else(|| PageError::not_found("This search has expired", "Search again."))
+    }
+}
+
+/// Says why an action has found no dead letter, as on a page that is out of date.
+fn explained(notice: Notice, found: u64) -> Notice {
+    if found > 0 {
+        notice
+    } else {
+        Notice::warning(notice.text + " The selection had already been requeued or deleted.")
     }
 }
 

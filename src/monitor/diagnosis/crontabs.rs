@@ -183,7 +183,7 @@ fn refused_file(group: &GroupSnapshot, refusal: &Refusal) -> Problem {
 fn different_files(group: &GroupSnapshot) -> Option<Problem> {
     let (since, text) = group.status.disagreement.as_ref()?;
     let summary = format!("The machines of group {} have different crontabs", group.name());
-    let advice = "Copy the newest file to every machine, and reload. If their commands differ on purpose, add --commands-differ.";
+    let advice = "Copy the newest file to every machine, and reload. If their commands differ on purpose, add `--commands-differ`.";
     let problem = Problem::warning(ProblemKind::Disagreement, summary).since(*since);
     Some(problem.cause(format!("For over a minute, {text}.")).advice(advice))
 }

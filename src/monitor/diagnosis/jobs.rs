@@ -156,10 +156,10 @@ pub(super) fn failed(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         false => "Read its output, and fix the cause",
     };
     let sooner = match retry_at {
-        Some(_) => "; taskrunner job run then retries it at once",
-        None if is_paused(status) => "; taskrunner job run then tries it despite the pause",
+        Some(_) => "; `taskrunner job run` then retries it at once",
+        None if is_paused(status) => "; `taskrunner job run` then tries it despite the pause",
         None if is_scheduled && takes_requests(status) && running(status).is_none() => {
-            "; taskrunner job run then runs it without waiting for its next due time"
+            "; `taskrunner job run` then runs it without waiting for its next due time"
         }
         None => "",
     };
@@ -253,8 +253,8 @@ pub(super) fn overrunning(group: &GroupSnapshot, check: Check) -> Option<Problem
     // The record does not say whether the job has a timeout or a heartbeat.
     let remedy = match status.schedule {
         _ if status.job.is_embedded() => "restart that instance, or wait for its heartbeat to expire",
-        Some(_) => "stop this run with taskrunner job abort, or wait for its timeout",
-        None => "stop this run with taskrunner resign, or wait for its timeout",
+        Some(_) => "stop this run with `taskrunner job abort`, or wait for its timeout",
+        None => "stop this run with `taskrunner resign`, or wait for its timeout",
     };
     let summary = format!("Job {} is still running on {}", group.name(), instance_name(&run.instance));
     let problem = Problem::warning(ProblemKind::LongRun, summary)
@@ -320,7 +320,7 @@ pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
     };
     let summary = format!("Job {} left processes behind on {}", group.name(), instance_name(&run.instance));
     let advice = "If their work matters, run them in the foreground. If not, end them in the job, or accept this \
-                  with --linger 3s. In a crontab, that limits the background processes of every job.";
+                  with `--linger 3s`. In a crontab, that limits the background processes of every job.";
     Some(
         Problem::warning(ProblemKind::LeftoverProcesses, summary)
             .since(run.ended_at)
@@ -348,7 +348,7 @@ pub(super) fn overdue(group: &GroupSnapshot, check: Check) -> Option<Problem> {
             .cause(format!("Its leader, {}, has not started it. {success}", instance_name(&leader.id)))
             .advice(match status.job.is_embedded() {
                 true => {
-                    "If the program no longer calls every(), stop its instances or rename their group, and run taskrunner forget. \
+                    "If the program no longer calls every(), stop its instances or rename their group, and run `taskrunner forget`. \
                      Otherwise read that instance's log, or let another one take over:"
                 }
                 false => "Read that instance's log, or let another one take over:",
@@ -360,7 +360,7 @@ pub(super) fn overdue(group: &GroupSnapshot, check: Check) -> Option<Problem> {
         None => problem.cause(format!("It has no leader to start it. {success}")).advice(
             match status.job.is_embedded() {
                 true => "Start its program on at least one machine.",
-                false => "Start its taskrunner run or taskrunner cron on at least one machine.",
+                false => "Start its `taskrunner run` or `taskrunner cron` on at least one machine.",
             },
         ),
     })

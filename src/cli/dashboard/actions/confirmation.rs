@@ -10,7 +10,7 @@ use crate::cli::dashboard::problems::Tone;
 use crate::cli::dashboard::search::{Search, Searches};
 use crate::cli::dashboard::source::Source;
 use crate::cli::dashboard::text::{counted, number};
-use crate::election::{inspect, instance_name};
+use crate::election::instance_name;
 use crate::jobs::JobControl;
 use crate::records::{RunOutcome, group_status};
 
@@ -78,14 +78,19 @@ impl Action {
                 }
             }
             Self::Resign => {
-                let leader = inspect(source.store(), link.require("group")?)?.leader;
-                let leader = leader
+                let status = group_status(source.store(), link.require("group")?)?;
+                let leader = status
+                    .lease
+                    .leader
                     .ok_or_else(|| PageError::not_found("No leader", "Nobody leads this group now."))?;
                 target = link.with("leader", &leader.id).with("token", leader.token.unwrap_or_default());
-                (
-                    format!("Ask {} to resign", instance_name(&leader.id)),
-                    "Its leader work or command is stopped, and another instance can take over.",
-                )
+                let consequence = if status.standbys.is_empty() {
+                    "Its leader work or command is stopped. No standby is known, so the group may have no leader until this \
+                     instance returns."
+                } else {
+                    "Its leader work or command is stopped, and another instance can take over."
+                };
+                (format!("Ask {} to resign", instance_name(&leader.id)), consequence)
             }
             Self::Job(JobControl::Abort) => {
                 let idle = || PageError::not_found("No run to abort", "The job is not running now.");

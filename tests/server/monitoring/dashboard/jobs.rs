@@ -119,3 +119,13 @@ fn the_job_of_a_program_shows_its_schedule_and_no_button_that_it_would_ignore() 
     let page = dashboard.shows("/election?group=report", &["every 1h", "Next run", "Running", "resign"]);
     assert!(!page.text.contains("-job"), "{page:?}");
 }
+
+#[test]
+fn a_failed_job_of_a_crontab_has_its_advice_as_code_and_no_list_of_terms() {
+    let job = JobFixture::new(Mode::Cron, "", "exit 2");
+    job.miss(1);
+    let (_machine, dashboard) = (job.lead(&[]), Dashboard::start(&job.fleet.server.url(), None, &[]));
+    let page = dashboard
+        .shows("/election?group=shop%2Fbackup", &["<code>taskrunner job run</code>", "Lease expires"]);
+    assert!(!page.text.contains("<h2>Terms"), "{}", page.text);
+}
