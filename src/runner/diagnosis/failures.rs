@@ -146,7 +146,7 @@ fn crashing(queue: &QueueView<'_>) -> Option<Problem> {
             crashes(task)
         ))
         .advice(
-            "Read the end of their logs. If this task is the cause, fix it, end it with queue cancel, or wait until it \
+            "Read the end of their logs. If this task is the cause, fix it, end it with `queue cancel`, or wait until it \
              becomes a dead letter. See the task:",
         );
     Some(problem.command(queue.command(QueueAction::Show { id: &task.id })))
@@ -230,7 +230,7 @@ fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) 
     }
     let (Some(task), Some(outage)) = (&dead.latest.task, dead.outage) else {
         return problem
-            .advice("Fix the cause, and then choose which to run again with queue dead requeue. See them:")
+            .advice("Fix the cause, and then choose which to run again with `queue dead requeue`. See them:")
             .command(queue.command(QueueAction::ListDeadLetters));
     };
 
@@ -242,7 +242,7 @@ fn with_requeue(queue: &QueueView<'_>, dead: &NewDeadLetters, problem: Problem) 
     let advice = match dead.since.filter(|first| *first < newer_than) {
         // Whether their causes are fixed too is a guess.
         Some(first) => format!(
-            "Earlier ones have other errors, which queue dead list shows. To requeue those too, change the time below \
+            "Earlier ones have other errors, which `queue dead list` shows. To requeue those too, change the time below \
              to {}. {requeue}:",
             timestamp(first)
         ),

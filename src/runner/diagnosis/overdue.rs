@@ -207,7 +207,7 @@ fn idle_batch(queue: &QueueView<'_>, IdleBatch { info, changed_at }: &IdleBatch)
         return (idle >= UNSEALED_FOR && !info.is_cancelled).then(|| {
             problem
                 .cause(format!("The batch {id} was never sealed: its dispatcher may have crashed, or a failover has lost the seal. Its final task will not run."))
-                .advice("If its dispatcher is gone or done, end it with queue cancel, and dispatch it again. See the batch:")
+                .advice("If its dispatcher is gone or done, end it with `queue cancel`, and dispatch it again. See the batch:")
                 .command(queue.command(QueueAction::Show { id }))
         });
     };
@@ -224,7 +224,7 @@ fn idle_batch(queue: &QueueView<'_>, IdleBatch { info, changed_at }: &IdleBatch)
     (idle >= IDLE_FOR && queue.details.workflow_delayed.count == 0).then(|| {
         problem
             .cause(format!("The batch {id} waits for {left}, and none has ended for an hour."))
-            .advice("Find them with queue list --batch. To give them up and run its final task, use queue cancel. See the batch:")
+            .advice("Find them with `queue list --batch`. To give them up and run its final task, use `queue cancel`. See the batch:")
             .command(queue.command(QueueAction::Show { id }))
     })
 }

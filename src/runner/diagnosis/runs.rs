@@ -136,7 +136,7 @@ fn blocked_by_failure(queue: &QueueView<'_>, line: &Line, failed_keys: usize) ->
         _ => ("all failed tasks of this name", QueueAction::RetryAll { task: &line.limit.task }),
     };
     let advice = format!(
-        "Read its error with queue show, and cancel it only if it can never succeed. Fix the cause, and then retry {which}:"
+        "Read its error with `queue show`, and cancel it only if it can never succeed. Fix the cause, and then retry {which}:"
     );
     Some(blocked_line(queue, line, &cause).task(id).advice(advice).command(queue.command(action)))
 }
@@ -193,7 +193,7 @@ pub(super) fn with_advice(queue: &QueueView<'_>, run: &LongRun, problem: Problem
             .command(queue.command(QueueAction::CancelHungTask { id }));
     }
 
-    let if_it_hangs = format!("If it hangs, end it with queue cancel, and restart {host} if it runs on.");
+    let if_it_hangs = format!("If it hangs, end it with `queue cancel`, and restart {host} if it runs on.");
     let advice = match report.has_timeout {
         // It would ignore a cancellation too, which would only cost it its retry.
         true if report.is_hung => restart,

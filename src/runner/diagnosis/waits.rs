@@ -141,7 +141,7 @@ fn unreadable(queue: &QueueView<'_>, name: &str) -> Option<Problem> {
         .task(&wait.id)
         .cause(format!("The payload of task {} does not fit the handler of {name}.", wait.id))
         .error(&wait.error)
-        .advice("Deploy a handler that can read it, or fix its producer and end it with queue cancel. See its payload:");
+        .advice("Deploy a handler that can read it, or fix its producer and end it with `queue cancel`. See its payload:");
     Some(problem.command(queue.command(QueueAction::Show { id: &wait.id })))
 }
 
