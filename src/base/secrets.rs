@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::env;
 use std::ops::Range;
+use std::sync::LazyLock;
 
 pub(crate) const MASK: &str = "***";
 
@@ -11,16 +12,20 @@ const SHORTEST_VALUE: usize = 6;
 /// Bounds the searches in a text that is full of assignments.
 const MAX_LEARNED_VALUES: usize = 64;
 
+/// The values of this process's secret variables. They are read once, since tasks can fail in thousands.
+static INHERITED: LazyLock<Vec<String>> = LazyLock::new(|| {
+    let variables = env::vars_os()
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
+    variables.filter(|(name, value)| is_secret(name, value)).map(|(_, value)| value).collect()
+});
+
 /// The text without the passwords of URLs, and without the values of variables whose names say that they are secret.
 ///
 /// Those are the variables of this process, the further `variables`, and any that the text itself assigns, as a shell's trace
 /// does. Call it before shortening the text, since half a secret is not recognized.
 pub(crate) fn without_secrets(text: &str, variables: &[(&str, &str)]) -> String {
-    let inherited = env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
-    let inherited = Vec::from_iter(inherited);
-    let known = inherited.iter().map(|(name, value)| (&**name, &**value)).chain(variables.iter().copied());
-    let known = known.filter(|(name, value)| is_secret(name, value)).flat_map(|(_, value)| value.lines());
+    let given = variables.iter().filter(|(name, value)| is_secret(name, value)).map(|(_, value)| *value);
+    let known = INHERITED.iter().map(String::as_str).chain(given).flat_map(str::lines);
 
     let assignments = secret_assignments(text);
     let learned = assignments.iter().rev().take(MAX_LEARNED_VALUES).map(|it| &text[it.value.clone()]);

@@ -228,8 +228,11 @@ fn a_unique_periodic_task_is_left_out_while_another_one_has_not_ended_and_that_i
             server.command(&["XRANGE", STREAM, "-", "+"]).list()[0].list()[1].list()[1].text().to_owned();
         assert!(!lock.is_empty() && entry.contains(&format!(r#""unique_lock_value":"{lock}""#)), "{entry}");
         // Another run, whose time is later than that of the first.
-        server.command(&["SET", "taskrunner:unique:unique:a", "of another"]);
+        server.command(&["SET", "taskrunner:unique:unique:a", &format!("{}of another", &lock[..16])]);
         assert_eq!(run(), (1, vec![ErrorKind::Duplicate]));
+        // Behind a task from elsewhere, it stays due.
+        server.command(&["SET", "taskrunner:unique:unique:a", "of another"]);
+        assert_eq!(run(), (1, vec![]));
         server.command(&["DEL", "taskrunner:unique:unique:a"]);
         assert_eq!(run(), (2, vec![]));
     }
@@ -380,8 +383,8 @@ fn a_broken_or_locked_schedule_affects_no_other_in_its_call() {
 
     assert_eq!(payloads(&server), ["2", "3"]);
     let done = |name| server.command(&["HGET", SCHEDULES, &format!("done:{name}")]).text().to_owned();
-    assert_eq!(Vec::from_iter(names.iter().map(done)), ["0", "0", "10000", "10000", "10000"]);
-    assert_eq!(leader.events.len(), 3);
+    assert_eq!(Vec::from_iter(names.iter().map(done)), ["0", "0", "10000", "0", "10000"]);
+    assert_eq!(leader.events.len(), 2);
 }
 
 #[test]
