@@ -9,6 +9,8 @@ pub(crate) const MASK: &str = "***";
 
 /// A shorter value, such as `true`, also occurs in ordinary text. So it is masked only after its name.
 const SHORTEST_VALUE: usize = 6;
+/// A URL's user of this length, without a password, is taken for an access token.
+const SHORTEST_TOKEN: usize = 20;
 /// Bounds the searches in a text that is full of assignments.
 const MAX_LEARNED_VALUES: usize = 64;
 
@@ -64,8 +66,9 @@ fn is_secret(name: &str, value: &str) -> bool {
     match last_word {
         // These say where a secret is, or which one is meant.
         "FILE" | "PATH" | "DIR" | "ID" | "NAME" => false,
-        "PASS" => true,
-        "PWD" => name != "PWD",
+        // A test's summary has `PASS=12`.
+        "PASS" => name != "PASS" || value.parse::<u16>().is_err(),
+        "PWD" => !value.starts_with('/'),
         // A number is a fencing token.
         _ if last_word.ends_with("TOKEN") => value.parse::<u64>().is_err(),
         // In lower case, it is usually the key of a row or a cache.
@@ -131,7 +134,15 @@ fn url_passwords(text: &str) -> Vec<Range<usize>> {
 
 /// Takes what follows a URL's scheme. The password may lack its percent-encoding, which is often the cause of the error.
 fn password_in(rest: &str) -> Option<&str> {
-    let (user, rest) = rest.split(char::is_whitespace).next()?.split_once(':')?;
+    let url = rest.split(char::is_whitespace).next()?;
+    if let Some((user, _)) = url.split_once('@')
+        && user.len() >= SHORTEST_TOKEN
+        && !user.contains([':', '/', '?', '"'])
+    {
+        return Some(user);
+    }
+
+    let (user, rest) = url.split_once(':')?;
     let is_port = rest.split_once(['/', '?', '"', '\'']).is_some_and(|(port, _)| port.parse::<u16>().is_ok());
     if user.contains(['/', '[', '?', '"']) || is_port {
         return None;
@@ -170,6 +181,8 @@ mod tests {
             ("no postgres://app:hunter2@db/shop: down", "no postgres://app:***@db/shop: down"),
             ("redis://:a@b@h/0,amqp://u:p/q#r@h", "redis://:***@h/0,amqp://u:***@h"),
             ("https://h/?api_key=abc&page=2", "https://h/?api_key=***&page=2"),
+            ("https://a0123456789b0123456789@git/shop", "https://***@git/shop"),
+            ("UID=app;PWD=hunter2", "UID=app;PWD=***"),
             ("host=db password=abc user=app", "host=db password=*** user=app"),
             (r"+ DB_PASSWORD='it'\''s so' psql", "+ DB_PASSWORD='***' psql"),
             ("+ DB_PASSWORD=two words\nfailed", "+ DB_PASSWORD=***\nfailed"),
@@ -186,7 +199,7 @@ mod tests {
         for text in [
             "http://host:8080/users/ann@example.com and ssh://git@host:22/shop",
             "http://[::1]:80/@ann failed for ann@example.com",
-            "TASKRUNNER_TOKEN=1700000000 cache_key=orders bypass=1 password=",
+            "TASKRUNNER_TOKEN=1700000000 cache_key=orders bypass=1 PASS=12 pwd=/srv/app password=",
             "it is true that /run/db is not in /srv/shop",
         ] {
             assert_eq!(without_secrets(text, &variables), text);

@@ -24,25 +24,30 @@ pub(crate) struct LocalZone {
     zone: TimeZone,
     /// The answers of [`moves`](Self::moves) by a schedule's timing, which many jobs of a crontab share.
     answers: RefCell<HashMap<String, bool>>,
+    /// The zone of `/etc/localtime`, if this one is from `TZ`.
+    system: Option<Box<Self>>,
 }
 
 impl LocalZone {
-    /// `TZ` comes first. If that means UTC, the system's cron may still have followed `/etc/localtime`.
+    /// `TZ` comes first. Whatever it says, the system's cron may still have followed `/etc/localtime`.
     pub(crate) fn find() -> Self {
-        let found = zone_in_variable().or_else(|| zone_in_file(Path::new(LOCALTIME)));
-        found.unwrap_or_else(|| Self::new("UTC".to_owned(), TimeZone::UTC))
+        match (zone_in_variable(), zone_in_file(Path::new(LOCALTIME))) {
+            (Some(own), system) => Self { system: system.map(Box::new), ..own },
+            (None, system) => system.unwrap_or_else(|| Self::new("UTC".to_owned(), TimeZone::UTC)),
+        }
     }
 
     /// Why a schedule that names no zone needs one, if it does. `setting` is the text that goes before a zone's name.
     pub(crate) fn missing_zone(&self, schedule: &Schedule, setting: &str) -> Option<String> {
         let local = &self.name;
         let name = if time_zone(local).is_some() { local } else { "AREA/CITY" };
-        self.moves(schedule).then(|| {
-            format!(
-                "no time zone is named, and this machine's cron would use {local}; add {setting}{name} to run at the \
-                 same times as cron, or {setting}UTC to keep the times in UTC"
-            )
-        })
+        if !self.moves(schedule) {
+            return self.system.as_ref()?.missing_zone(schedule, setting);
+        }
+        Some(format!(
+            "no time zone is named, and this machine's cron would use {local}; add {setting}{name} to run at the \
+             same times as cron, or {setting}UTC to keep the times in UTC"
+        ))
     }
 
     /// Whether this schedule would be due at other times in this zone than in its own.
@@ -61,7 +66,7 @@ impl LocalZone {
     }
 
     fn new(name: String, zone: TimeZone) -> Self {
-        Self { name, zone, answers: RefCell::default() }
+        Self { name, zone, answers: RefCell::default(), system: None }
     }
 
     fn unless_utc(self) -> Option<Self> {

@@ -2,7 +2,6 @@
 //!
 //! Each message gives the line to add, and the line that changes nothing. None quotes a command.
 
-use std::path::Path;
 use std::{env, io};
 
 use super::crontab::{CronJob, Crontab, DIRECTORY};
@@ -76,16 +75,27 @@ pub(super) fn missing_directory() -> Option<String> {
 /// Whether nothing in the job's line depends on the directory in which it starts.
 fn enters_own_directory(job: &CronJob) -> bool {
     let Some(cd) = leading_cd(&job.command) else { return false };
+    // The shell would run a substitution in our directory, or not expand what this function does.
+    let is_quoted = cd.target.starts_with(['"', '\'']);
+    let is_uncertain = cd.target.contains("$(")
+        || cd.target.contains(['`', '\\'])
+        || cd.target.contains('\'') && cd.target.contains('$')
+        || is_quoted && cd.target.contains('~');
+    if is_uncertain || !cd.guards_rest {
+        return false;
+    }
+
     let target = cd.target.replace(['"', '\'', '{', '}'], "");
-    let (start, rest) = target.split_at(target.find('/').unwrap_or(target.len()));
+    let start = target.split('/').next().unwrap_or_default();
     let variable = if start == "~" { Some("HOME") } else { start.strip_prefix('$') };
-    let start = match variable {
-        Some(name) => job.variable(name).map(str::to_owned).or_else(|| env::var(name).ok()),
-        None => Some(start.to_owned()),
-    };
-    start
-        .map(|start| start + rest)
-        .is_some_and(|path| path.starts_with('/') && (cd.guards_rest || Path::new(&path).is_dir()))
+    match variable {
+        // Of our own variables, cron would set only this one alike.
+        Some("HOME") if job.variable("HOME").is_none() => {
+            env::var("HOME").is_ok_and(|home| home.starts_with('/'))
+        }
+        Some(name) => job.variable(name).is_some_and(|value| value.starts_with('/')),
+        None => target.starts_with('/'),
+    }
 }
 
 /// Why this job's failures would count as successes. The probe is started only if a line needs it.

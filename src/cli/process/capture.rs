@@ -64,7 +64,7 @@ pub(crate) struct LogWaits(Vec<Arc<Passage>>);
 
 impl LogWaits {
     pub(crate) fn total(&self) -> Duration {
-        self.0.iter().map(|passage| passage.waited()).sum()
+        self.0.iter().map(|passage| passage.waited()).max().unwrap_or_default()
     }
 }
 

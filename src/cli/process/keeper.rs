@@ -83,6 +83,7 @@ fn keep(options: &KeeperOptions, supervisor: &mut SupervisorLink, input: Stdio) 
         deadline,
         stage: Stage::Running,
         worked_at: Instant::now(),
+        awaits_only_daemon: false,
         signalled: Vec::new(),
         terminated: Vec::new(),
         was_shell_alone: false,
@@ -106,6 +107,8 @@ struct Keeper<'a> {
     stage: Stage,
     /// When the command or its background work was last seen running. A daemon's time counts from then.
     worked_at: Instant,
+    /// The run would have ended by now, but for a daemon.
+    awaits_only_daemon: bool,
     /// The stop signals sent so far, each with its process group.
     signalled: Vec<(Pid, Signal)>,
     /// The processes that got SIGTERM individually.
@@ -233,6 +236,7 @@ impl Keeper<'_> {
             self.worked_at = now;
             self.stage = Stage::Lingering { until: now + self.options.linger };
         } else if now < daemons_until && descendants::has_working_daemon(getpid()) {
+            self.awaits_only_daemon = !self.options.waits_for_background;
             self.stage = Stage::Lingering { until: daemons_until.min(now + self.options.linger) };
         } else {
             self.stop_once(Cause::Linger);
@@ -388,6 +392,8 @@ impl Keeper<'_> {
     ///
     /// If only a waiting shell is left, there is nothing to stop. It gets no signal, and the grace period bounds its trap.
     fn stop(&mut self, cause: Cause, signal: Signal) {
+        // Whatever cuts a daemon's extra time short, such as a timeout, must not get the finished command repeated.
+        let cause = if self.awaits_only_daemon { Cause::Linger } else { cause };
         let has_detached_ended = self.verdict.is_shell_waiting()
             && self.shell.as_mut().is_some_and(|shell| shell.is_status_settled(self.command));
         let has_others = !descendants::running_but(self.waiting_shell()).is_empty();

@@ -169,6 +169,13 @@ fn late_stored_schedules(queue: &QueueView<'_>) -> Option<Problem> {
     // Those that the leader has put off are only in the sample.
     let count = counted(number(stored.due.max(late.len() as u64)), "due stored schedule");
     let mut problem = overdue_schedule(queue, example, *due);
+    if stored.due == 0 && problem.command.take().is_some() {
+        // The leader keeps looking at it, so another would do no better.
+        let name = excerpt(&example.name, 200);
+        problem.cause =
+            format!("Schedule {name} is late. Another task has its unique lock, or Redis refuses its task.");
+        problem = problem.advice("Read the leader's log, which says which it is.");
+    }
     problem.summary = format!("{} is behind with {count}", queue.subject);
     Some(problem)
 }

@@ -116,7 +116,9 @@ impl Observed {
             return Ok(failure);
         }
 
-        let is_interrupted = is_stopping(exit, signals) && !self.has_finished(exit, invocation);
+        let has_succeeded_before = exit.cause == Some(Cause::Linger) && exit.status.success();
+        let is_interrupted =
+            is_stopping(exit, signals) && !self.has_finished(exit, invocation) && !has_succeeded_before;
         let shell = self.shell_before_leftovers(exit, invocation);
         let is_shell_terminated =
             exit.is_terminated_by_another() || shell.is_some_and(|status| status.signal() == Some(SIGTERM));

@@ -407,6 +407,11 @@ fn a_schedule_that_may_wait_or_be_catching_up_is_a_warning_and_hides_no_late_one
     queue.details.schedules = vec![ScheduleInfo { unique: true, ..late(Missed::Skip, 600) }];
     assert_eq!(judge(queue), ["warning overdue"]);
 
+    // Another leader would put off this stored one too.
+    let mut queue = idle();
+    queue.details.stored_schedules.sample = vec![late(Missed::Skip, 600)];
+    assert_eq!(judge(queue), ["critical overdue"]);
+
     let beside_one_late_by = |seconds| {
         let mut queue = idle();
         queue.details.schedules = vec![late(Missed::All, 600), late(Missed::Skip, seconds)];

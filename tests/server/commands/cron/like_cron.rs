@@ -89,12 +89,16 @@ fn a_line_that_enters_an_absolute_directory_needs_no_other() {
     let fleet = CronFixture::new();
     for (line, status) in [
         ("cd /not/yet && true >log 2>&1 &", 0),
-        ("cd '/usr' ; true & true", 0),
+        ("cd '/usr' && true", 0),
         ("cd /not/yet || exit; true", 0),
         ("cd ~/bin && true", 0),
         ("cd \"$APP\"/bin && true", 0),
         ("cd bin && true", 2),
-        ("cd /not/yet; true", 2),
+        ("cd /usr; true", 2),
+        ("cd \"$PWD\"/bin && true", 2),
+        ("cd \"/usr/$(cat name)\" && true", 2),
+        ("cd \"~/bin\" && true", 2),
+        ("cd '$APP' && true", 2),
         ("cd /not/yet && true || true", 2),
         ("cd /usr && true & true", 2),
         ("cd /usr && (true; true) & true", 2),

@@ -42,6 +42,18 @@ fn an_upload_that_has_to_be_stopped_fails_the_run_and_no_other_machine_repeats_i
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_timeout_during_a_daemons_extra_time_does_not_blame_the_command() {
+    let scene = Scene::new();
+    let script = "setsid -f tail -f /dev/null";
+    ends_with(
+        scene.start(&["--timeout", "10s"], script),
+        70,
+        "exit status 0; leftover processes were terminated",
+    );
+}
+
+#[test]
 fn a_stop_while_leftover_processes_finish_interrupts_the_run() {
     let scene = Scene::new();
     let script = format!("(while [ -e /proc/$$ ]; do sleep 0.02; done; {SERVE}) &");
