@@ -23,6 +23,8 @@ pub(crate) mod store;
 mod streak;
 pub(crate) mod value;
 
+#[cfg(feature = "cli")]
+pub(crate) use self::run_text::are_idle;
 pub use entries::{RunOutcome, RunRecord, TermEnd, TermFailure, TermRecord};
 pub(crate) use failed_runs::FailedRuns;
 pub use groups::{group_status, groups, history};
@@ -39,7 +41,7 @@ pub(crate) use {
     outage::ParkingReason,
     parked::ShardOutages,
     roster::Roster,
-    run_text::are_idle,
+    run_text::are_agents,
     standby::standby_metrics,
     streak::FailedTerms,
 };

@@ -67,8 +67,8 @@ fn is_secret(name: &str, value: &str) -> bool {
         // These say where a secret is, or which one is meant.
         "FILE" | "PATH" | "DIR" | "ID" | "NAME" => false,
         // A test's summary has `PASS=12`.
-        "PASS" => name != "PASS" || value.parse::<u16>().is_err(),
-        "PWD" => !value.starts_with('/'),
+        "PASS" => name != "PASS" || value.trim_end_matches([',', ';']).parse::<u16>().is_err(),
+        "PWD" => upper != "PWD" || !value.starts_with('/'),
         // A number is a fencing token.
         _ if last_word.ends_with("TOKEN") => value.parse::<u64>().is_err(),
         // In lower case, it is usually the key of a row or a cache.
@@ -126,23 +126,20 @@ fn value_at_start(text: &str, is_in_query: bool) -> Range<usize> {
 }
 
 fn url_passwords(text: &str) -> Vec<Range<usize>> {
-    text.split("://")
-        .skip(1)
-        .filter_map(|rest| text.substr_range(password_in(rest)?).map(Range::from))
-        .collect()
+    let secrets = text.split("://").skip(1).flat_map(|rest| [token_in(rest), password_in(rest)]).flatten();
+    secrets.filter_map(|secret| text.substr_range(secret).map(Range::from)).collect()
+}
+
+/// Takes what follows a URL's scheme, and returns its user if that is an access token.
+fn token_in(rest: &str) -> Option<&str> {
+    let login = rest.split(|it: char| it.is_whitespace() || "/?\"".contains(it)).next()?.rsplit_once('@')?.0;
+    let user = login.strip_suffix(":x-oauth-basic").unwrap_or(login);
+    (user.len() >= SHORTEST_TOKEN && !user.contains([':', '@'])).then_some(user)
 }
 
 /// Takes what follows a URL's scheme. The password may lack its percent-encoding, which is often the cause of the error.
 fn password_in(rest: &str) -> Option<&str> {
-    let url = rest.split(char::is_whitespace).next()?;
-    if let Some((user, _)) = url.split_once('@')
-        && user.len() >= SHORTEST_TOKEN
-        && !user.contains([':', '/', '?', '"'])
-    {
-        return Some(user);
-    }
-
-    let (user, rest) = url.split_once(':')?;
+    let (user, rest) = rest.split(char::is_whitespace).next()?.split_once(':')?;
     let is_port = rest.split_once(['/', '?', '"', '\'']).is_some_and(|(port, _)| port.parse::<u16>().is_ok());
     if user.contains(['/', '[', '?', '"']) || is_port {
         return None;
@@ -182,6 +179,11 @@ mod tests {
             ("redis://:a@b@h/0,amqp://u:p/q#r@h", "redis://:***@h/0,amqp://u:***@h"),
             ("https://h/?api_key=abc&page=2", "https://h/?api_key=***&page=2"),
             ("https://a0123456789b0123456789@git/shop", "https://***@git/shop"),
+            (
+                "smtp://billing-notifications@example.com:pw@h",
+                "smtp://billing-notifications@example.com:***@h",
+            ),
+            ("DB_PWD=/k9Xw2hQz", "DB_PWD=***"),
             ("UID=app;PWD=hunter2", "UID=app;PWD=***"),
             ("host=db password=abc user=app", "host=db password=*** user=app"),
             (r"+ DB_PASSWORD='it'\''s so' psql", "+ DB_PASSWORD='***' psql"),
@@ -199,7 +201,7 @@ mod tests {
         for text in [
             "http://host:8080/users/ann@example.com and ssh://git@host:22/shop",
             "http://[::1]:80/@ann failed for ann@example.com",
-            "TASKRUNNER_TOKEN=1700000000 cache_key=orders bypass=1 PASS=12 pwd=/srv/app password=",
+            "TASKRUNNER_TOKEN=1700000000 cache_key=orders bypass=1 PASS=12, pwd=/srv/app password=",
             "it is true that /run/db is not in /srv/shop",
         ] {
             assert_eq!(without_secrets(text, &variables), text);

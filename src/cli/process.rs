@@ -33,7 +33,7 @@ mod term;
 mod terminal;
 mod timer;
 
-pub(super) use background::Background;
+pub(super) use background::{Background, daemon_linger};
 pub(super) use capture::flush_output;
 pub(super) use executor::Executor;
 pub(super) use exit::{EarlyExit, USAGE, exit_after};

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use super::entries::{RunOutcome, RunRecord};
 
-/// Programs that do no work of a job. Tools start the agents by themselves, and leave them for the next call. A `sleep` remains
-/// when a script kills its loop. If anything were to follow it, its shell would be left too.
-const IDLE_PROGRAMS: [&str; 8] =
-    ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch", "sleep"];
+/// Tools start these by themselves, and leave them idle for the next call.
+const AGENTS: [&str; 7] =
+    ["gpg-agent", "dirmngr", "keyboxd", "scdaemon", "ssh-agent", "dbus-daemon", "dbus-launch"];
 
 impl RunRecord {
     /// Follows the exit status in the detail. A colon and the names of the processes follow if they have failed the
-    /// run or are all idle, and always under `cron` without `--linger`.
+    /// run or are all agents, and under `cron` without `--linger` unless a `sleep` was all that it left.
     pub(crate) const LEFTOVERS: &str = "leftover processes were terminated";
     /// The detail of a run that an operator has stopped.
     pub(crate) const ABORTED: &str = "an operator aborted it";
@@ -53,15 +52,24 @@ impl RunRecord {
     }
 }
 
-/// Whether none of these processes does any work.
-///
 /// Takes a list such as `"gpg-agent" (pid 7), "sleep" (pid 8) and 2 more`, which further notes may follow.
+pub(crate) fn are_agents(names: &str) -> bool {
+    are_all(names, |name| AGENTS.contains(&name))
+}
+
+/// Whether none of the processes in such a list does any work. A `sleep` remains when a script kills its loop. If anything were
+/// to follow it, its shell would be left too.
+#[cfg(feature = "cli")]
 pub(crate) fn are_idle(names: &str) -> bool {
-    let is_idle = |process: &str| {
+    are_all(names, |name| name == "sleep" || AGENTS.contains(&name))
+}
+
+fn are_all(names: &str, is_wanted: fn(&str) -> bool) -> bool {
+    let matches = |process: &str| {
         let name = process.strip_prefix('"').and_then(|rest| rest.split_once("\" (pid "));
-        name.is_some_and(|(name, pid)| IDLE_PROGRAMS.contains(&name) && pid.ends_with(')'))
+        name.is_some_and(|(name, pid)| is_wanted(name) && pid.ends_with(')'))
     };
-    names.split_once("; ").map_or(names, |(names, _)| names).split(", ").all(is_idle)
+    names.split_once("; ").map_or(names, |(names, _)| names).split(", ").all(matches)
 }
 
 /// What is left of a line that was redrawn with carriage returns or backspaces, as a progress bar is.

@@ -18,12 +18,14 @@ use crate::cli::cron::scheduled_job::ScheduledJob;
 use crate::cli::http::BoundAddress;
 use crate::cli::output::{allow_full_log, io_error, is_full_log, report};
 use crate::cli::process::{
-    EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, exit_after, flush_output, is_program,
+    EarlyExit, Executor, Invocation, Reaper, Signals, command_digest, daemon_linger, exit_after,
+    flush_output, is_program,
 };
 use crate::cli::start_directory;
 use crate::jobs::RunLog;
 use crate::jobs::crontab::catalog::Listing;
 use crate::jobs::planner::{Definition, RunEnding, Timetable};
+use crate::schedule::Schedule;
 
 pub(crate) fn run(options: &RunOptions) -> ExitCode {
     contend(options).map_or_else(EarlyExit::exit, exit_after)
@@ -43,7 +45,7 @@ fn contend(options: &RunOptions) -> Result<RunEnding, EarlyExit> {
 
     let signals = Signals::listen().map_err(|error| io_error("cannot listen for signals", &error))?;
     let reaper = Reaper::new().map_err(|error| io_error("cannot become the parent of orphans", &error))?;
-    let invocation = invocation(options, timetable.is_some());
+    let invocation = invocation(options, timetable.as_ref().map(|timetable| &timetable.schedule));
     let log = RunLog::open(&store, group)?;
     let executor = Executor::new(&invocation, options.notify.as_deref(), &reaper, &signals, log);
     let log_for_metrics = RunLog::open(&store, group)?;
@@ -84,7 +86,7 @@ fn scheduled_job(options: &RunOptions, timetable: Timetable, log: RunLog) -> Sch
     ScheduledJob::new(definition, prefix, options.lease.ttl, log)
 }
 
-fn invocation(options: &RunOptions, is_scheduled: bool) -> Invocation {
+fn invocation(options: &RunOptions, schedule: Option<&Schedule>) -> Invocation {
     let invocation = Invocation {
         command: options.command.clone(),
         background: None,
@@ -93,12 +95,13 @@ fn invocation(options: &RunOptions, is_scheduled: bool) -> Invocation {
         input: None,
         output_prefix: options.capture.then(String::new),
         is_stdout_data: options.capture,
-        keeps_unread_output: options.capture && (options.restart || is_scheduled),
+        keeps_unread_output: options.capture && (options.restart || schedule.is_some()),
         timeout: options.timeout,
         finish: options.finish(),
         finish_by: None,
         grace: options.grace,
         linger: options.linger,
+        daemon_linger: daemon_linger(schedule),
         ttl: options.lease.ttl,
     };
     invocation.with_env("TASKRUNNER_GROUP", &options.target.group)

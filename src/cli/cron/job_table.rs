@@ -21,7 +21,7 @@ use super::job_thread::{JobEvent, JobThread};
 use super::shell::inherits_unusable_shell;
 use crate::base::Instant;
 use crate::cli::args::{CronOptions, PASSWORD_VARIABLE};
-use crate::cli::process::{Holder, Invocation, Reaper, Term, command_digest};
+use crate::cli::process::{Holder, Invocation, Reaper, Term, command_digest, daemon_linger};
 use crate::election::{Leadership, LockoutWatch, Shards};
 use crate::jobs::RunLog;
 use crate::jobs::crontab::catalog::Listing;
@@ -294,6 +294,7 @@ impl<'a> JobTable<'a> {
             finish_by: self.finish_by,
             grace: self.options.grace,
             linger: self.options.linger,
+            daemon_linger: daemon_linger(Some(&line.timetable.schedule)),
             // Without `--linger`, background processes may run until the job is due again.
             background: self.options.linger.is_none().then(Arc::default),
             detaches_last_command: line.detaches_last_command(),

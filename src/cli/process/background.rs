@@ -12,7 +12,16 @@ use crate::schedule::Schedule;
 /// run past the next due time.
 pub(super) const SHORT_LINGER: Duration = Duration::from_secs(3);
 /// Takes its place while a daemon may be working. A mail program starts one to deliver the mail, and exits at once.
-pub(super) const DAEMON_LINGER: Duration = Duration::from_secs(30);
+const DAEMON_LINGER: Duration = Duration::from_secs(30);
+
+/// The time that a working daemon gets by default. It must not hold up a frequent job.
+pub(crate) fn daemon_linger(schedule: Option<&Schedule>) -> Duration {
+    let interval = schedule.and_then(|schedule| {
+        let due = schedule.next_after(SystemTime::now())?;
+        schedule.next_after(due)?.duration_since(due).ok()
+    });
+    interval.map_or(DAEMON_LINGER, |interval| (interval / 3).clamp(SHORT_LINGER, DAEMON_LINGER))
+}
 
 /// Shared by the threads of one run.
 #[derive(Default)]
@@ -122,5 +131,13 @@ mod tests {
         let limit =
             background.limit(DAEMON_LINGER, Duration::from_secs(3600), false).expect("the shell has exited");
         assert_eq!((limit.stop_at, limit.grace), (at + Duration::from_secs(1), Duration::from_secs(1)));
+    }
+
+    #[test]
+    fn a_daemon_gets_a_third_of_a_frequent_jobs_interval_but_at_least_the_short_linger() {
+        let seconds =
+            |interval| daemon_linger(Some(&Schedule::every(Duration::from_secs(interval)))).as_secs();
+        assert_eq!([3, 60, 3600].map(seconds), [3, 20, 30]);
+        assert_eq!(daemon_linger(None), DAEMON_LINGER);
     }
 }

@@ -19,7 +19,7 @@ use crate::cli::output::{CliError, io_error, report};
 use crate::jobs::RunLog;
 use crate::jobs::planner::{RunEnding, RunResult};
 use crate::jobs::run_log::JobChange;
-use crate::records::{RunOutcome, RunRecord, are_idle};
+use crate::records::{RunOutcome, RunRecord, are_agents, are_idle};
 
 pub(crate) struct Executor<'a> {
     pub(crate) signals: &'a Signals,
@@ -130,9 +130,11 @@ impl<'a> Executor<'a> {
     /// Describes a run for the history, and reports any output that was lost.
     fn result_of(&self, run: SupervisedRun, due: Option<SystemTime>) -> RunResult {
         let mut detail = run.ending.to_string();
-        // The diagnosis needs the names of leftover processes to report a crontab's, and to excuse idle ones.
-        let needs_names =
-            self.invocation.background.is_some() || run.leftovers.as_deref().is_some_and(are_idle);
+        // The diagnosis needs the names of leftover processes to report a crontab's, and to excuse agents. It would report a `sleep`.
+        let needs_names = match run.leftovers.as_deref() {
+            Some(names) if are_idle(names) => are_agents(names),
+            _ => self.invocation.background.is_some(),
+        };
         if run.ending == RunEnding::WorkKilled || matches!(run.ending, RunEnding::Lingered(_)) && needs_names
         {
             // The keeper may have been killed before it could name the leftover processes.

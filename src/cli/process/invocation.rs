@@ -36,6 +36,8 @@ pub(crate) struct Invocation {
     pub(crate) grace: Duration,
     /// For how long the processes that it leaves may go on. With a value, the user has accepted that they are then stopped.
     pub(crate) linger: Option<Duration>,
+    /// The time that a working daemon gets without `linger`.
+    pub(crate) daemon_linger: Duration,
     /// With it, only daemons are stopped soon, and a run whose command has succeeded is not repeated.
     pub(crate) background: Option<Arc<Background>>,
     /// Whether the command is a shell that reports the result of its last command, as `detached` describes.

@@ -236,7 +236,7 @@ impl Keeper<'_> {
             self.worked_at = now;
             self.stage = Stage::Lingering { until: now + self.options.linger };
         } else if now < daemons_until && descendants::has_working_daemon(getpid()) {
-            self.awaits_only_daemon = !self.options.waits_for_background;
+            self.awaits_only_daemon = true;
             self.stage = Stage::Lingering { until: daemons_until.min(now + self.options.linger) };
         } else {
             self.stop_once(Cause::Linger);

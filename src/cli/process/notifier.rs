@@ -60,9 +60,7 @@ impl Notifier<'_> {
             input: Some(result.output.as_str().into()),
             is_stdout_data: false,
             timeout: Some(NOTIFY_LIMIT),
-            // What it leaves behind may be sending the alert, whatever `--linger` says about the job.
-            linger: None,
-            background: Some(Arc::default()),
+            background: self.job.background.as_ref().map(|_| Arc::default()),
             detaches_last_command: false,
             ..self.job.clone()
         };

@@ -15,7 +15,7 @@ use crossbeam_channel::Receiver;
 use rustix::process::Pid;
 
 use self::relay::Relay;
-use super::background::{DAEMON_LINGER, SHORT_LINGER};
+use super::background::SHORT_LINGER;
 use super::capture::{Capture, Captured, READER_LIMIT};
 use super::descendants::KILL_INTERVAL;
 use super::invocation::Invocation;
@@ -189,7 +189,7 @@ impl Supervisor<'_> {
                 "--linger",
                 &duration(invocation.linger.unwrap_or(SHORT_LINGER)),
             ])
-            .args(["--daemon-linger", &duration(invocation.linger.unwrap_or(DAEMON_LINGER))])
+            .args(["--daemon-linger", &duration(invocation.linger.unwrap_or(invocation.daemon_linger))])
             .args(["--warning", &duration(warning)])
             .args(invocation.background.is_some().then_some("--waits-for-background"))
             .args(invocation.detaches_last_command.then_some("--detaches-last-command"))

@@ -8,7 +8,7 @@ use crate::base::text::{relative, span};
 use crate::election::instance_name;
 use crate::jobs::undone::{UndoneWork, hang_limit, is_scheduled};
 use crate::monitor::snapshot::GroupSnapshot;
-use crate::records::{FailedRuns, GroupStatus, RunOutcome, RunRecord, are_idle};
+use crate::records::{FailedRuns, GroupStatus, RunOutcome, RunRecord, are_agents};
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, MANY_FAILURES};
 use crate::runner::model::{Streak, commonest_error};
@@ -312,7 +312,7 @@ pub(super) fn leftovers(group: &GroupSnapshot) -> Option<Problem> {
         }
         detail => {
             let names = detail.split_once(RunRecord::LEFTOVERS)?.1.strip_prefix(": ")?;
-            if are_idle(names) {
+            if are_agents(names) {
                 return None;
             }
             format!("They outlived its shell, and had to be stopped: {names}.")

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::base::between;
 use crate::election::{Reason, UNSTABLE_TERMS, instance_name};
 use crate::monitor::snapshot::GroupSnapshot;
-use crate::records::{RunOutcome, RunRecord, are_idle};
+use crate::records::{RunOutcome, RunRecord, are_agents};
 use crate::runner::diagnosis::action::GroupAction;
 use crate::runner::diagnosis::outcomes::{Check, LONG_STREAK};
 use crate::runner::{Problem, ProblemKind};
@@ -57,7 +57,7 @@ fn has_ended_well(run: &RunRecord, all: &[RunRecord]) -> bool {
     let is_restarted = || all.iter().any(|other| other.token == run.token && other.number != run.number);
     let leftovers =
         run.detail.split_once(RunRecord::LEFTOVERS).map(|(_, names)| names.trim_start_matches(": "));
-    let is_daemon = leftovers.is_some_and(|names| !are_idle(names)) && is_restarted();
+    let is_daemon = leftovers.is_some_and(|names| !are_agents(names)) && is_restarted();
     let is_asked_for = |reason: Reason| run.detail.contains(&format!("({reason})"));
     run.outcome == RunOutcome::Succeeded && !is_daemon
         || run.detail.starts_with(RunRecord::ABORTED)

@@ -7,7 +7,7 @@ use taskrunner::election::RunOutcome::Failed;
 
 use super::background_stops::{SHELLS, left_running};
 
-const HELPER: &str = "echo > ready; exec sleep 600";
+const HELPER: &str = "echo > ready; exec tail -f /dev/null";
 const FAILED: &str = "EXIT trap ended with exit status 1";
 
 /// Stops the machine while the helper runs. Returns its log, and whether the line's lock is left.

@@ -8,13 +8,19 @@ pub(super) fn with_line_feeds(file: &[u8]) -> Vec<u8> {
     for (at, &byte) in file.iter().enumerate() {
         let byte = match byte {
             b'\r' if file.get(at + 1) == Some(&b'\n') => continue,
-            b'\r' if !(has_line_feeds && matches!(place, Place::Quoted(_))) => b'\n',
+            b'\r' if !(has_line_feeds && is_within_quotes(place, &file[at + 1..])) => b'\n',
             _ => byte,
         };
         place = place.after(byte);
         text.push(byte);
     }
     text
+}
+
+/// Whether a quote is open at this place, and closes before the next line end in the `rest` of the file.
+fn is_within_quotes(place: Place, rest: &[u8]) -> bool {
+    let Place::Quoted(quote) = place else { return false };
+    rest.iter().take_while(|byte| !b"\r\n".contains(byte)).any(|byte| *byte == quote)
 }
 
 /// Where a shell is in a line.

@@ -34,12 +34,12 @@ impl Variables {
         own.filter(|(_, value)| *value != ".").or_else(|| named("HOME")).or(own)
     }
 
-    /// The file's `PATH` on this line, as the job's shell searches it. Only bash expands a `~` there.
+    /// The `PATH` on this line, as the job's shell searches it. Only bash expands a `~` there.
     pub(super) fn search_path(&self, line: usize) -> Option<String> {
-        let path = self.get("PATH", line)?;
+        let variable = |name| self.get(name, line).map(str::to_owned).or_else(|| env::var(name).ok());
+        let path = variable("PATH")?;
         let is_bash = self.get("SHELL", line).is_some_and(|shell| shell.rsplit('/').next() == Some("bash"));
-        let home = self.get("HOME", line).map(str::to_owned).or_else(|| env::var("HOME").ok());
-        let Some(home) = home.filter(|_| is_bash) else { return Some(path.to_owned()) };
+        let Some(home) = variable("HOME").filter(|_| is_bash) else { return Some(path) };
 
         let expand = |directory: &str| match directory.strip_prefix("~/") {
             Some(rest) => format!("{home}/{rest}"),

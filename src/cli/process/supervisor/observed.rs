@@ -116,9 +116,9 @@ impl Observed {
             return Ok(failure);
         }
 
-        let has_succeeded_before = exit.cause == Some(Cause::Linger) && exit.status.success();
+        let has_ended_before = exit.cause == Some(Cause::Linger) && !exit.is_terminated_by_another();
         let is_interrupted =
-            is_stopping(exit, signals) && !self.has_finished(exit, invocation) && !has_succeeded_before;
+            is_stopping(exit, signals) && !self.has_finished(exit, invocation) && !has_ended_before;
         let shell = self.shell_before_leftovers(exit, invocation);
         let is_shell_terminated =
             exit.is_terminated_by_another() || shell.is_some_and(|status| status.signal() == Some(SIGTERM));
@@ -139,6 +139,7 @@ impl Observed {
     fn ending_by_cause(&self, exit: CommandExit, invocation: &Invocation, term: &Term<'_>) -> RunEnding {
         match (exit.cause, self.stopped_as) {
             (Some(Cause::Exit), _) => RunEnding::Exited(exit.status),
+            (Some(Cause::Linger), Some(RunEnding::Aborted)) => RunEnding::Aborted,
             (Some(Cause::Linger), _) => self.ending_after_leftovers(exit.status, invocation),
             (Some(Cause::Terminal), _) => RunEnding::NeedsTerminal,
             (Some(Cause::Order) | None, Some(ending)) => ending,

@@ -11,7 +11,7 @@ use super::observed::Observed;
 use super::{KEEPER_ALLOWANCE, OnDemotion, Supervisor};
 use crate::base::Instant;
 use crate::cli::output::announce;
-use crate::cli::process::background::{BackgroundLimit, DAEMON_LINGER, SHORT_LINGER};
+use crate::cli::process::background::{BackgroundLimit, SHORT_LINGER};
 use crate::cli::process::capture::LogWaits;
 use crate::cli::process::descendants::has_working_daemon;
 use crate::cli::process::detached::SHORTEST_TRAP_TIME;
@@ -295,7 +295,7 @@ impl<'a> Relay<'a> {
         let limit = |linger| invocation.background.as_ref()?.limit(linger, invocation.grace, is_job_moving);
         match limit(SHORT_LINGER)? {
             short if Instant::now() >= short.stop_at && has_working_daemon(self.keeper) => {
-                limit(DAEMON_LINGER)
+                limit(invocation.daemon_linger)
             }
             short => Some(short),
         }

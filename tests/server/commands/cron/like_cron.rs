@@ -112,6 +112,14 @@ fn a_line_that_enters_an_absolute_directory_needs_no_other() {
 }
 
 #[test]
+fn a_cr_after_a_quote_that_never_closes_ends_its_line() {
+    let fleet = CronFixture::new();
+    fleet.write("crontab", "HOME=/usr\r@daily cat%don't forget\r@daily echo second\r\n");
+    let checked = harness::run(&mut fleet.command(&["cron", "--check", "crontab"]));
+    assert_eq!(String::from_utf8_lossy(&checked.stdout).matches("@daily UTC").count(), 2, "{checked:?}");
+}
+
+#[test]
 fn as_under_cron_a_quoted_cr_is_part_of_the_command_and_logname_cannot_be_changed() {
     let fleet = CronFixture::new();
     fleet.write(

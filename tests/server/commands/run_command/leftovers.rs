@@ -54,6 +54,18 @@ fn a_timeout_during_a_daemons_extra_time_does_not_blame_the_command() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn a_stop_during_a_daemons_extra_time_leaves_a_failure_a_failure() {
+    let scene = Scene::new();
+    let run =
+        scene.start(&[], "setsid -f sh -c 'sleep 8; echo late >> $OUT; exec tail -f /dev/null'; exit 3");
+    scene.wait_for("late");
+    run.signal(Signal::TERM);
+    end(run);
+    assert_eq!(scene.last_outcome(), Some(RunOutcome::Failed));
+}
+
+#[test]
 fn a_stop_while_leftover_processes_finish_interrupts_the_run() {
     let scene = Scene::new();
     let script = format!("(while [ -e /proc/$$ ]; do sleep 0.02; done; {SERVE}) &");
