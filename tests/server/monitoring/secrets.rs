@@ -44,7 +44,7 @@ fn the_error_of_a_task_is_stored_without_its_password_and_its_payload_is_unchang
     let dies = Task::<String>::new("dies").retries(0);
     let waits = Task::<String>::new("waits").retries(1).backoff(|_| HOUR);
     let fail = |_: &Context, _: String| -> TaskResult { Err(ERROR.into()) };
-    let runner = TaskRunner::builder(&server.url(), "shop").task(&dies, fail).task(&waits, fail);
+    let runner = TaskRunner::builder(server.url(), "shop").task(&dies, fail).task(&waits, fail);
     let runner = runner.start().expect("it starts");
     let client = runner.client().clone();
     for task in [&dies, &waits] {
