@@ -10,7 +10,7 @@ const AGENTS: [&str; 7] =
 
 impl RunRecord {
     /// Follows the exit status in the detail. A colon and the names of the processes follow if they have failed the
-    /// run or are all agents, and under `cron` without `--linger` unless a `sleep` was all that it left.
+    /// run or are all agents, and under `cron` without `--linger` unless a success has left only a `sleep`.
     pub(crate) const LEFTOVERS: &str = "leftover processes were terminated";
     /// The detail of a run that an operator has stopped.
     pub(crate) const ABORTED: &str = "an operator aborted it";

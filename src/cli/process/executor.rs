@@ -130,9 +130,11 @@ impl<'a> Executor<'a> {
     /// Describes a run for the history, and reports any output that was lost.
     fn result_of(&self, run: SupervisedRun, due: Option<SystemTime>) -> RunResult {
         let mut detail = run.ending.to_string();
-        // The diagnosis needs the names of leftover processes to report a crontab's, and to excuse agents. It would report a `sleep`.
+        // The diagnosis needs the names of leftover processes to report a crontab's, and to excuse agents. It would report a
+        // `sleep`, so a success does not name that.
         let needs_names = match run.leftovers.as_deref() {
-            Some(names) if are_idle(names) => are_agents(names),
+            Some(names) if are_agents(names) => true,
+            Some(names) if are_idle(names) && run.ending.outcome() == RunOutcome::Succeeded => false,
             _ => self.invocation.background.is_some(),
         };
         if run.ending == RunEnding::WorkKilled || matches!(run.ending, RunEnding::Lingered(_)) && needs_names
