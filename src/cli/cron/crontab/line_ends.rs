@@ -17,10 +17,10 @@ pub(super) fn with_line_feeds(file: &[u8]) -> Vec<u8> {
     text
 }
 
-/// Whether a quote is open at this place, and closes before the next line end in the `rest` of the file.
+/// Whether a quote is open at this place, and closes before the next LF in the `rest` of the file.
 fn is_within_quotes(place: Place, rest: &[u8]) -> bool {
     let Place::Quoted(quote) = place else { return false };
-    rest.iter().take_while(|byte| !b"\r\n".contains(byte)).any(|byte| *byte == quote)
+    rest.iter().take_while(|byte| **byte != b'\n').any(|byte| *byte == quote)
 }
 
 /// Where a shell is in a line.
