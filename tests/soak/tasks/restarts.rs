@@ -34,7 +34,11 @@ fn rolling_restarts_use_no_attempt_and_interrupted_tasks_restart_within_100_ms()
             runs().done.push(number);
             Ok(())
         };
-        TaskRunner::builder(server.url(), "shop").task(&task, sleeps).start().expect("it starts")
+        TaskRunner::builder(server.url(), "shop")
+            .interrupt_after(Duration::ZERO)
+            .task(&task, sleeps)
+            .start()
+            .expect("it starts")
     };
     let mut runners = [(); 3].map(|()| start());
     let client = Client::builder(server.url(), "shop").call_limit(CAP).connect().expect("valid options");

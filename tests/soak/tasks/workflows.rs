@@ -101,7 +101,10 @@ fn enqueued(node: &Server) -> Vec<String> {
             node.admin_within(CAP).command(&["XRANGE", &format!("{GROUP}:{queue}"), "-", "+"])
         {
             let fields = entries.iter().map(|entry| entry.list()[1].list());
-            let first = fields.filter(|fields| fields[fields.len() - 2].text() != "retry");
+            // A follow-up has its id in that field too, but no attempts and no group.
+            let first = fields.filter(|fields| {
+                fields[fields.len() - 2].text() != "retry" || fields[fields.len() - 1].text().ends_with(" 0 ")
+            });
             messages.extend(first.map(|fields| fields[1].text().to_owned()));
         }
     }
